@@ -12,32 +12,36 @@ use smallvec::SmallVec;
 use crate::config::{Durability, LogConfig};
 use crate::error::{AppendError, LogError};
 use crate::files;
-use crate::journal::joined::JournalHandle;
-use crate::log::unsynced::Pending;
-use crate::log::{Log, Writer};
+use crate::journal::handle::JournalHandle;
+use crate::log::unsynced::PendingFile;
+use crate::log::{Log, LogWriter};
 use crate::names;
-use crate::producers::Admission;
-use crate::segment::{BatchSummary, Segment, is_time};
-use crate::validate::{self, Intake, Origin, PreparedBatches, marker_of};
+use crate::producers::SequenceCheck;
+use crate::segment::{BatchSummary, Segment, is_valid_timestamp};
+use crate::validate::{self, Intake, Origin, PreparedBatches, parse_end_txn_marker};
 
 /// The result of an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AppendInfo {
     /// Offset of the first record.
+    #[deprecated = "RN:pub:616710:first:first_offset"]
     pub first: Offset,
     /// Offset of the last record.
+    #[deprecated = "RN:pub:1370625:last:last_offset"]
     pub last: Offset,
     /// The broker's timestamp, if the topic uses log append time.
     pub append_time: Option<Timestamp>,
     /// The log start at the time of the append.
     pub log_start: Offset,
     /// The batch is a duplicate: nothing was written, and the offsets are those of the original.
+    #[deprecated = "RN:pub:5476071:duplicate:is_duplicate"]
     pub duplicate: bool,
     /// Whether this append added a producer to the leader's producer state.
     pub has_new_producer: bool,
-    /// The log end after the append. The records are durable once `durable_end` is above `last`.
+    /// The log end after the append. The records are durable once the log's durable end is above `last_offset`.
     pub log_end: Offset,
     /// The number of records written.
+    #[deprecated = "RN:pub:1097502:records:record_count"]
     pub records: u64,
     /// The number of bytes written.
     pub bytes: u64,
@@ -47,11 +51,12 @@ pub struct AppendInfo {
 }
 
 /// The kernel accepts at most this many buffers in one write.
-const PARTS_MAX: usize = 1024;
+const WRITE_BUFFERS_MAX: usize = 1024;
 
 /// Batches that have their offsets, in the form in which they are written.
-pub(crate) struct Block<'a> {
+pub(crate) struct AppendBlock<'a> {
     pub size: u32,
+    #[deprecated = "RN:pub:9841235:parts:buffers"]
     pub parts: SmallVec<[IoSlice<'a>; 8]>,
     pub batches: SmallVec<[BatchSummary; 4]>,
 }
@@ -65,139 +70,151 @@ impl Log {
     pub fn append_as_leader(
         &self,
         batches: &[u8],
-        epoch: LeaderEpoch,
+        leader_epoch: LeaderEpoch,
         origin: Origin,
     ) -> Result<AppendInfo, AppendError> {
-        self.append_from_client(batches, epoch, origin, Intake::default())
+        self.append_from_client(batches, leader_epoch, origin, Intake::default())
     }
 
-    /// Like [`Log::append_as_leader`], and removes the stamps that are not true of the client.
+    /// Like [`Log::append_as_leader`], and removes the stamps (record headers that the broker vouches for) that are not true of the client in `options`.
     pub fn append_from_client(
         &self,
         batches: &[u8],
-        epoch: LeaderEpoch,
+        leader_epoch: LeaderEpoch,
         origin: Origin,
-        intake: Intake<'_>,
+        options: Intake<'_>,
     ) -> Result<AppendInfo, AppendError> {
-        self.append_checked(batches, epoch, origin, intake, 0)
+        self.validate_and_append(batches, leader_epoch, origin, options, 0)
     }
 
-    /// Implements [`Log::append_as_leader`]. If the batch is a transaction marker, `version` is the version of the transaction
-    /// protocol. Other batches ignore it.
-    pub(crate) fn append_checked(
+    /// Appends as the leader: validates the batches, checks producer epochs and sequence numbers, assigns offsets, writes, and updates the producer and transaction state. A duplicate is not written, and gets the offsets of the original.
+    ///
+    /// `transaction_version` is the version of the transaction protocol. It only matters if the batch is a transaction marker.
+    pub(crate) fn validate_and_append(
         &self,
         batches: &[u8],
-        epoch: LeaderEpoch,
+        leader_epoch: LeaderEpoch,
         origin: Origin,
-        intake: Intake<'_>,
-        version: i8,
+        options: Intake<'_>,
+        transaction_version: i8,
     ) -> Result<AppendInfo, AppendError> {
-        self.take_room(batches.len(), origin)?;
+        self.reserve_disk_space(batches.len(), origin)?;
 
         let config = self.config.load();
         let now = Timestamp(self.env.clock.latest_ms());
-        let limits_age = config.timestamp_before_max_ms < i64::MAX.unsigned_abs();
-        let earliest = if limits_age { Timestamp(self.env.clock.wall_ms()) } else { now };
-        let mut prepared = validate::prepare(
+        let has_max_age = config.timestamp_before_max_ms < i64::MAX.unsigned_abs();
+        let earliest = if has_max_age { Timestamp(self.env.clock.wall_ms()) } else { now };
+        let mut prepared = validate::prepare_batches(
             batches,
             origin,
-            intake,
+            options,
             &config,
-            validate::Now { earliest, latest: now },
+            validate::ClockBounds { earliest, latest: now },
         )?;
-        let marker = sole_marker(batches, &prepared);
-        let size = block_size(&prepared, origin, &config)?;
+        let marker = transaction_marker_in(batches, &prepared);
+        let size = checked_block_size(&prepared, origin, &config)?;
 
         let mut writer = self.writer.lock();
-        self.check_open()?;
+        self.ensure_writable()?;
         for batch in &prepared {
             let admission = match marker {
-                Some(marker) => writer.producers.admit_marker(&batch.header, marker, version)?,
-                None => writer.producers.admit(&batch.header, origin)?,
+                Some(marker) => {
+                    writer.producers.check_marker(&batch.header, marker, transaction_version)?
+                }
+                None => writer.producers.check_batch(&batch.header, origin)?,
             };
             match admission {
-                Admission::New => {}
-                Admission::Duplicate(original) => {
-                    let first = original.first_offset();
-                    let last = original.last_offset;
+                SequenceCheck::New => {}
+                SequenceCheck::Duplicate(original) => {
+                    let first_offset = original.first_offset();
+                    let last_offset = original.last_offset;
                     let append_time = reported_append_time(&config, original.timestamp);
-                    return Ok(self.duplicate(first, last, append_time));
+                    return Ok(self.duplicate_append_info(first_offset, last_offset, append_time));
                 }
-                Admission::Repeated => {
-                    let last = self.log_end() - 1;
-                    return Ok(self.duplicate(last, last, None));
+                SequenceCheck::DuplicateMarker => {
+                    let last_offset = self.log_end() - 1;
+                    return Ok(self.duplicate_append_info(last_offset, last_offset, None));
                 }
             }
         }
 
-        if let Some(latest) = self.latest_epoch()
-            && epoch < latest
+        if let Some(latest_epoch) = self.latest_epoch()
+            && leader_epoch < latest_epoch
         {
-            return Err(AppendError::StaleLeaderEpoch { epoch, latest });
+            return Err(AppendError::StaleLeaderEpoch {
+                epoch: leader_epoch,
+                latest: latest_epoch,
+            });
         }
 
-        let first = self.log_end();
-        if let Some(expected) = intake.expected_end.filter(|end| *end != first) {
-            return Err(AppendError::OutOfOrder { first: expected, log_end: first });
+        let first_offset = self.log_end();
+        if let Some(expected_end) = options.expected_end.filter(|end| *end != first_offset) {
+            return Err(AppendError::OutOfOrder { first: expected_end, log_end: first_offset });
         }
-        let mut next = first;
+        let mut next_offset = first_offset;
         for batch in &mut prepared {
-            batch.place(next, epoch);
-            next = batch.header.next_offset();
+            batch.place(next_offset, leader_epoch);
+            next_offset = batch.header.next_offset();
         }
-        let block = Block {
+        let block = AppendBlock {
             size,
-            parts: prepared.iter().flat_map(validate::Prepared::parts).collect(),
+            parts: prepared.iter().flat_map(validate::PreparedBatch::parts).collect(),
             batches: prepared.iter().map(|batch| BatchSummary::of(&batch.header)).collect(),
         };
 
-        if self.roll_is_due(&writer, &config, &block) {
-            self.roll(&mut writer, first)?;
+        if self.should_roll(&writer, &config, &block) {
+            self.roll(&mut writer, first_offset)?;
         }
-        let is_journaled = self.write(&mut writer, &config, &block)?;
+        let is_journaled = self.write_block(&mut writer, &config, &block)?;
 
-        self.epochs.assign(epoch, first);
+        self.epochs.assign(leader_epoch, first_offset);
         let producers_before = writer.producers.count();
         for batch in &prepared {
-            if let Some(change) = writer.producers.enter(&batch.header, marker, now.0) {
+            if let Some(change) = writer.producers.apply_batch(&batch.header, marker, now.0) {
                 self.transactions.note(&writer.active, change);
             }
         }
-        self.log_end.store(next.0, Ordering::Release);
+        // Raised last: a reader that sees the new log end must also find the epochs and transactions below it.
+        self.log_end.store(next_offset.0, Ordering::Release);
 
         Ok(AppendInfo {
-            first,
-            last: next - 1,
+            first: first_offset,
+            last: next_offset - 1,
             append_time: reported_append_time(&config, now),
             log_start: self.log_start(),
             duplicate: false,
             has_new_producer: writer.producers.count() > producers_before,
-            log_end: next,
-            records: u64::try_from(next - first).unwrap_or(0),
+            log_end: next_offset,
+            records: u64::try_from(next_offset - first_offset).unwrap_or(0),
             bytes: u64::from(size),
             is_journaled,
         })
     }
 
-    /// Counts `len` bytes against the free space of the disk. Whether a full disk refuses them depends on their origin.
-    fn take_room(&self, len: usize, origin: Origin) -> Result<(), AppendError> {
-        let Some(room) = &self.room else { return Ok(()) };
+    /// Counts `len` bytes against the free space of the disk. Fails if there is too little: clients may not use the disk's reserve, coordinators may use a part of it, and internal writes are never rejected.
+    fn reserve_disk_space(&self, len: usize, origin: Origin) -> Result<(), AppendError> {
+        let Some(free_space) = &self.free_space else { return Ok(()) };
         let bytes = u64::try_from(len).unwrap_or(u64::MAX);
         match origin {
-            Origin::Client | Origin::Transaction(_) => room.admit(bytes)?,
+            Origin::Client | Origin::Transaction(_) => free_space.admit(bytes)?,
             Origin::Coordinator | Origin::TransactionOffsets(_) | Origin::Delay => {
-                room.admit_own(bytes)?;
+                free_space.admit_own(bytes)?;
             }
-            Origin::Internal => room.take(bytes),
+            Origin::Internal => free_space.take(bytes),
         }
         Ok(())
     }
 
-    /// The result for a batch that was appended before.
-    fn duplicate(&self, first: Offset, last: Offset, append_time: Option<Timestamp>) -> AppendInfo {
+    /// The result for a batch that was appended before, with the offsets of that first append.
+    fn duplicate_append_info(
+        &self,
+        first_offset: Offset,
+        last_offset: Offset,
+        append_time: Option<Timestamp>,
+    ) -> AppendInfo {
         AppendInfo {
-            first,
-            last,
+            first: first_offset,
+            last: last_offset,
             append_time,
             log_start: self.log_start(),
             duplicate: true,
@@ -205,117 +222,120 @@ impl Log {
             log_end: self.log_end(),
             records: 0,
             bytes: 0,
+            // Not known for a duplicate. The next commit syncs the segment if that is needed.
             is_journaled: true,
         }
     }
 
-    /// Writes batches to the end of the active segment and makes them visible. Returns whether they
-    /// are in the journal.
-    pub(crate) fn write(
+    /// Writes batches to the end of the active segment, makes them visible to readers, and copies them into the write-ahead journal if they are eligible. Returns whether they are in the journal. If not, only a sync of the segment makes them durable.
+    pub(crate) fn write_block(
         &self,
-        writer: &mut Writer,
+        writer: &mut LogWriter,
         config: &LogConfig,
-        block: &Block<'_>,
+        block: &AppendBlock<'_>,
     ) -> Result<bool, LogError> {
-        let (Some(first), Some(last)) = (block.batches.first(), block.batches.last()) else {
+        let (Some(first_batch), Some(last_batch)) = (block.batches.first(), block.batches.last())
+        else {
             return Ok(true);
         };
-        let offsets_rise = self.log_end() <= first.last && first.last <= last.last;
+        let offsets_rise =
+            self.log_end() <= first_batch.last && first_batch.last <= last_batch.last;
         self.env
             .supervisor
             .assert(offsets_rise, || format!("{} would repeat an offset", self.dir().display()));
 
-        let end = last.last.next();
+        let end_offset = last_batch.last.next();
         let position = writer.active.extent().size;
-        self.reserve(writer, config, position, block.size)?;
-        let journal = self.journal_for(writer, config);
+        self.preallocate(writer, config, position, block.size)?;
+        let journal = self.journal_for_append(writer, config);
 
         writer.active.freshness.record_append(position, &self.env.clock);
         self.write_to_segment(writer, position, block)?;
         writer.unsynced.active = true;
         if position == 0 {
-            writer.first_timestamp = Some(first.max_timestamp).filter(|time| is_time(*time));
+            writer.first_timestamp =
+                Some(first_batch.max_timestamp).filter(|time| is_valid_timestamp(*time));
             writer.opened_ms = self.env.clock.wall_ms();
         }
         writer.active.publish(&block.batches, config.index_interval_bytes);
 
-        let is_journaled = journal.is_some_and(|JournalHandle { journal, member }| {
-            // The journal refuses what is too large for it. The segment has to be synced then.
-            journal.write(member, writer.active.base, position, &block.parts, end)
+        let is_journaled = journal.is_some_and(|JournalHandle { journal, member: partition }| {
+            // The journal rejects what is too large for it. The segment has to be synced then.
+            journal.try_append(partition, writer.active.base, position, &block.parts, end_offset)
         });
         if is_journaled {
             writer.unsynced.journaled_bytes += u64::from(block.size);
         } else {
             let unjournaled = &mut writer.unsynced.unjournaled;
-            unjournaled.end = end;
+            unjournaled.end = end_offset;
             unjournaled.bytes += u64::from(block.size);
             unjournaled.unmarked_bytes += u64::from(block.size);
         }
 
         if config.durability == Durability::Relaxed {
-            self.note_relaxed_write(position, block.size);
+            self.record_relaxed_write(position, block.size);
         }
         Ok(is_journaled)
     }
 
-    /// Counts a write of a relaxed topic in the disk's budget. Counts whole mebibytes, so that most appends touch nothing
-    /// that other logs share.
-    fn note_relaxed_write(&self, position: u32, size: u32) {
+    /// Reports a write of a `relaxed` topic, which is acknowledged without a sync, to the throttle for background work on this disk. Reports only when the write crosses a mebibyte boundary, so that most appends touch nothing that other logs share.
+    fn record_relaxed_write(&self, position: u32, size: u32) {
         let mebibytes = (position.saturating_add(size) >> 20) - (position >> 20);
         if mebibytes > 0
-            && let Some(joined) = &self.journal
+            && let Some(journal_handle) = &self.journal
         {
-            joined
+            journal_handle
                 .journal
                 .budget
-                .note_relaxed(u64::from(mebibytes) << 20, self.env.clock.monotonic());
+                .record_unsynced_write(u64::from(mebibytes) << 20, self.env.clock.monotonic());
         }
     }
 
-    /// Writes the block at `position` of the active segment's file, in as few calls as the kernel allows. A failure goes to
-    /// [`Log::undo_write`].
+    /// Writes the batches at `position` of the active segment's file, in as few calls as the kernel allows. After a failure, removes the partial write or fences the log directory.
     fn write_to_segment(
         &self,
-        writer: &mut Writer,
+        writer: &mut LogWriter,
         position: u32,
-        block: &Block<'_>,
+        block: &AppendBlock<'_>,
     ) -> Result<(), LogError> {
-        let mut at = u64::from(position);
-        for parts in block.parts.chunks(PARTS_MAX) {
-            let len: usize = parts.iter().map(|part| part.len()).sum();
-            if let Err(error) = writer.file.write_all_at(parts, at) {
-                return Err(self.undo_write(writer, position, error));
+        let mut write_position = u64::from(position);
+        for buffers in block.parts.chunks(WRITE_BUFFERS_MAX) {
+            let len: usize = buffers.iter().map(|buffer| buffer.len()).sum();
+            if let Err(error) = writer.file.write_all_at(buffers, write_position) {
+                return Err(self.undo_failed_write(writer, position, error));
             }
-            at += u64::try_from(len).unwrap_or(0);
+            write_position += u64::try_from(len).unwrap_or(0);
         }
 
         let end = u64::from(position) + u64::from(block.size);
-        assert!(at == end, "the write has an unexpected size");
+        assert!(write_position == end, "the write has an unexpected size");
         Ok(())
     }
 
-    /// Handles a failed write at `position`. If the disk is full, truncates whatever was written,
-    /// which leaves the log as it was. Any other error fences the log.
-    fn undo_write(&self, writer: &mut Writer, position: u32, error: std::io::Error) -> LogError {
+    /// Handles a failed write at `position` of the active segment, and returns the error to report. If the disk is full, truncates whatever was written, which leaves the log as it was. Any other I/O error fences the log directory, which then takes no more writes.
+    fn undo_failed_write(
+        &self,
+        writer: &mut LogWriter,
+        position: u32,
+        error: std::io::Error,
+    ) -> LogError {
         let path = writer.active.path();
-        let mut error = LogError::of_write(&path, "write", error);
+        let mut error = LogError::from_write(&path, "write", error);
         if error.is_full() {
             // Sync the truncation. The journal may make later records durable before the segment is
             // synced, and recovery must not find the remains of this write among them.
             writer.reserved = 0;
-            let cut = writer.file.set_len(u64::from(position));
-            match cut.and_then(|()| writer.file.sync_data()) {
-                Ok(()) => self.report_full(&error),
-                Err(cut) => error = LogError::io(&path, "truncate", cut),
+            let truncated = writer.file.set_len(u64::from(position));
+            match truncated.and_then(|()| writer.file.sync_data()) {
+                Ok(()) => self.report_disk_full(&error),
+                Err(truncate_error) => error = LogError::io(&path, "truncate", truncate_error),
             }
         }
-        self.fenced_unless_passing::<()>(Err(error.clone())).err().unwrap_or(error)
+        self.fence_dir_unless_transient::<()>(Err(error.clone())).err().unwrap_or(error)
     }
 
-    /// The journal, if the next append may go into it. It may not in three cases: nobody waits for
-    /// the records of a relaxed topic; records after one that is not in the journal have to be
-    /// synced together with it; and a log that receives a lot has its segment synced instead.
-    fn journal_for(&self, writer: &Writer, config: &LogConfig) -> Option<&JournalHandle> {
+    /// The write-ahead journal, or `None` if the next append has to bypass it. It has to in three cases: nobody waits for the records of a relaxed topic; records after one that is not in the journal have to be synced together with it; and a log that receives a lot has its segment synced instead.
+    fn journal_for_append(&self, writer: &LogWriter, config: &LogConfig) -> Option<&JournalHandle> {
         let may_use_journal = config.durability == Durability::Fsync
             && config.uses_journal
             && writer.unsynced.unjournaled.end <= self.durable_end()
@@ -323,54 +343,55 @@ impl Log {
         if may_use_journal { self.journal.as_ref() } else { None }
     }
 
-    /// Whether `block` has to go into a new segment. An empty segment accepts any block.
-    fn roll_is_due(&self, writer: &Writer, config: &LogConfig, block: &Block<'_>) -> bool {
-        let extent = writer.active.extent();
-        let Some(last) = block.batches.last() else { return false };
-        if extent.size == 0 {
+    /// Whether the active segment has to be rolled before `block` is appended, because of its size, its relative offsets, its index size or its age. An empty segment accepts any block.
+    fn should_roll(&self, writer: &LogWriter, config: &LogConfig, block: &AppendBlock<'_>) -> bool {
+        let segment_end = writer.active.extent();
+        let Some(last_batch) = block.batches.last() else { return false };
+        if segment_end.size == 0 {
             return false;
         }
 
-        let latest = block.batches.iter().map(|batch| batch.max_timestamp).max();
-        let is_full = extent.size.saturating_add(block.size) > segment_bytes_max(config);
-        let overflows_relative_offset = last.last - writer.active.base > i64::from(i32::MAX);
+        let max_timestamp = block.batches.iter().map(|batch| batch.max_timestamp).max();
+        let is_full = segment_end.size.saturating_add(block.size) > segment_bytes_max(config);
+        let overflows_relative_offset = last_batch.last - writer.active.base > i64::from(i32::MAX);
         is_full
             || overflows_relative_offset
             || writer.active.index_is_full(config.segment_index_bytes)
-            || self.is_old(writer, config, latest)
+            || self.exceeds_segment_ms(writer, config, max_timestamp)
     }
 
-    /// Whether the active segment is older than `segment_ms`. Uses the timestamps of the records if
-    /// they have any, and otherwise the clock.
-    pub(crate) fn is_old(
+    /// Whether the active segment is older than `segment.ms`. Measures from its first record to `new_timestamp`, that of the records about to be appended. If one of the two is missing, measures the wall-clock time since the segment was opened.
+    pub(crate) fn exceeds_segment_ms(
         &self,
-        writer: &Writer,
+        writer: &LogWriter,
         config: &LogConfig,
-        latest: Option<Timestamp>,
+        new_timestamp: Option<Timestamp>,
     ) -> bool {
-        let by_records = writer.first_timestamp.zip(latest).filter(|(_, latest)| is_time(*latest));
-        let age = match by_records {
-            Some((first, latest)) => latest.ms_since(first),
+        let timestamps = writer
+            .first_timestamp
+            .zip(new_timestamp)
+            .filter(|(_, new_timestamp)| is_valid_timestamp(*new_timestamp));
+        let age_ms = match timestamps {
+            Some((first_timestamp, new_timestamp)) => new_timestamp.ms_since(first_timestamp),
             None => self.env.clock.wall_ms().saturating_sub(writer.opened_ms),
         };
-        u64::try_from(age).is_ok_and(|age| age > config.segment_ms)
+        u64::try_from(age_ms).is_ok_and(|age_ms| age_ms > config.segment_ms)
     }
 
-    /// Seals the active segment and starts a new one at `base`. The next sync writes the index
-    /// files and the snapshot of the sealed segment.
-    pub(crate) fn roll(&self, writer: &mut Writer, base: Offset) -> Result<(), LogError> {
-        let path = self.dir.join(names::segment_file(base, names::LOG));
+    /// Seals the active segment and starts a new one at `base_offset`. Leaves it to the next sync to write the sealed segment's index files and the producer snapshot.
+    pub(crate) fn roll(&self, writer: &mut LogWriter, base_offset: Offset) -> Result<(), LogError> {
+        let path = self.dir.join(names::segment_file(base_offset, names::LOG));
         // If this fails, nothing has changed yet.
         let created = self.env.disk.open(&path, OpenMode::CreateNew);
-        let created = created.map_err(|error| LogError::of_write(&path, "create", error));
-        let file = self.fenced_unless_passing(created)?;
+        let created = created.map_err(|error| LogError::from_write(&path, "create", error));
+        let file = self.fence_dir_unless_transient(created)?;
 
         // A truncated segment may have left index files with the same base offset. They must not be
         // taken for those of the new segment.
-        for kind in [names::INDEX, names::TIME_INDEX, names::TXN_INDEX] {
-            let stale = self.dir.join(names::segment_file(base, kind));
-            if self.env.disk.exists(&stale) {
-                self.fencing(files::remove(&*self.env.disk, &stale))?;
+        for extension in [names::INDEX, names::TIME_INDEX, names::TXN_INDEX] {
+            let stale_path = self.dir.join(names::segment_file(base_offset, extension));
+            if self.env.disk.exists(&stale_path) {
+                self.fence_dir_on_error(files::remove(&*self.env.disk, &stale_path))?;
             }
         }
 
@@ -378,33 +399,34 @@ impl Log {
             // Frees reserved blocks that were not used.
             let size = u64::from(writer.active.extent().size);
             let trimmed = writer.file.set_len(size);
-            self.fencing(
+            self.fence_dir_on_error(
                 trimmed.map_err(|error| LogError::io(&writer.active.path(), "trim", error)),
             )?;
         }
 
-        let active = Arc::new(Segment::active(path, base, file.clone()));
+        let active = Arc::new(Segment::active(path, base_offset, file.clone()));
         let sealed = writer.active.clone();
         let sealed_file = writer.file.clone();
         writer.switch_to(active, file);
 
         let unsynced = &mut writer.unsynced;
         if std::mem::take(&mut unsynced.active) {
-            match self.handles.hold(sealed_file, &*self.env.disk) {
-                Some(held) => unsynced.files.push(held),
+            match self.handle_budget.hold(sealed_file, &*self.env.disk) {
+                Some(unsynced_file) => unsynced.files.push(unsynced_file),
+                // Too many files are open. The next sync covers the closed file by syncing the whole file system.
                 None => unsynced.unheld = true,
             }
         }
 
-        self.set_indexed(None);
+        self.set_index_checksum(None);
         let index = sealed.seal();
-        if let Some(list) = sealed.aborted.complete() {
-            sealed.aborted.set_filed(&list);
-            unsynced.pending.push(Pending::Aborted(sealed.clone(), list));
+        if let Some(aborted) = sealed.aborted.complete() {
+            sealed.aborted.set_filed(&aborted);
+            unsynced.pending.push(PendingFile::TxnIndex(sealed.clone(), aborted));
         }
 
-        unsynced.pending.push(Pending::Indexes(sealed, index));
-        unsynced.pending.push(Pending::Snapshot(base, writer.producers.encode()));
+        unsynced.pending.push(PendingFile::Indexes(sealed, index));
+        unsynced.pending.push(PendingFile::Snapshot(base_offset, writer.producers.encode()));
         unsynced.names = true;
         writer.opened_ms = self.env.clock.wall_ms();
 
@@ -416,35 +438,36 @@ impl Log {
 
     /// Preallocates disk blocks for a write of `size` bytes at `position`, and up to `preallocate_bytes` beyond it. Does nothing until
     /// the segment has reached that size, so that small partitions stay small.
-    fn reserve(
+    fn preallocate(
         &self,
-        writer: &mut Writer,
+        writer: &mut LogWriter,
         config: &LogConfig,
         position: u32,
         size: u32,
     ) -> Result<(), LogError> {
         let step = u64::from(config.preallocate_bytes);
-        let end = u64::from(position) + u64::from(size);
-        if step == 0 || end < step || end <= writer.reserved {
+        let end_position = u64::from(position) + u64::from(size);
+        if step == 0 || end_position < step || end_position <= writer.reserved {
             return Ok(());
         }
 
-        let ahead = step.min(u64::from(segment_bytes_max(config)).saturating_sub(end));
+        let extra_bytes =
+            step.min(u64::from(segment_bytes_max(config)).saturating_sub(end_position));
         let allocated = writer
             .file
-            .allocate(u64::from(position), u64::from(size) + ahead)
-            .map_err(|error| LogError::of_write(&writer.active.path(), "allocate", error));
+            .allocate(u64::from(position), u64::from(size) + extra_bytes)
+            .map_err(|error| LogError::from_write(&writer.active.path(), "allocate", error));
         if allocated.as_ref().is_err_and(LogError::is_full) {
-            // The reservation is optional, and there may still be room for the batches themselves.
+            // Preallocation is optional, and there may still be space for the batches themselves.
             return Ok(());
         }
 
-        self.fencing(allocated)?;
-        if let Some(room) = &self.room {
-            room.take(ahead);
+        self.fence_dir_on_error(allocated)?;
+        if let Some(free_space) = &self.free_space {
+            free_space.take(extra_bytes);
         }
 
-        writer.reserved = end + ahead;
+        writer.reserved = end_position + extra_bytes;
         Ok(())
     }
 }
@@ -454,13 +477,13 @@ pub(crate) fn segment_bytes_max(config: &LogConfig) -> u32 {
     config.segment_bytes.min(i32::MAX.unsigned_abs())
 }
 
-/// The size of the batches as they are written. They have to fit into one segment, unless they are delayed records.
-fn block_size(
+/// The total size of the batches as they are written. Fails if they do not fit into one segment. Delayed records (scheduled for later delivery) are exempt, because the broker has accepted them before.
+fn checked_block_size(
     prepared: &PreparedBatches<'_>,
     origin: Origin,
     config: &LogConfig,
 ) -> Result<u32, AppendError> {
-    let size: usize = prepared.iter().map(validate::Prepared::len).sum();
+    let size: usize = prepared.iter().map(validate::PreparedBatch::len).sum();
     let max = segment_bytes_max(config);
     match u32::try_from(size) {
         Ok(size) if size <= max || origin == Origin::Delay => Ok(size),
@@ -473,9 +496,9 @@ fn reported_append_time(config: &LogConfig, now: Timestamp) -> Option<Timestamp>
     (config.timestamp_type == TimestampType::LogAppendTime).then_some(now)
 }
 
-/// The marker, if the batch is one. A marker is always appended on its own.
-fn sole_marker(bytes: &[u8], prepared: &PreparedBatches<'_>) -> Option<EndTxnMarker> {
+/// The transaction marker in `bytes`, if the first batch is a control batch. A marker is always appended on its own.
+fn transaction_marker_in(bytes: &[u8], prepared: &PreparedBatches<'_>) -> Option<EndTxnMarker> {
     prepared.first().filter(|batch| batch.header.attributes.is_control())?;
     let batch = Batch::parse(bytes).ok()?;
-    marker_of(&batch)
+    parse_end_txn_marker(&batch)
 }

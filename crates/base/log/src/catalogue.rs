@@ -6,9 +6,7 @@
 //! log is opened as it is. Otherwise it is recovered from its recovery point on.
 //!
 //! The catalogue also has the number of the first journal entry that is still needed. Everything in
-//! earlier entries is covered by the catalogue. A second number can follow: that of the first entry
-//! whose marks (log start, recovery point and durable end) are not covered yet. Entries between the
-//! two are needed for their records, but their marks are outdated.
+//! earlier entries is covered by the catalogue. A second number can follow: that of the first entry whose checkpoint offsets (log start, recovery point and durable end) are not covered yet. Entries between the two are needed for their records, but their checkpoint offsets are outdated.
 //!
 //! Checkpoints replace the file as a whole, so a crash leaves either the old or the new version.
 //! Changes in between that must not be lost (a higher log start, a truncation) go into the journal
@@ -21,34 +19,34 @@ use std::fmt;
 use records::{Cursor, LeaderEpoch, Offset, Timestamp};
 use uuid::Uuid;
 
-use crate::epochs::{Epochs, ListedEpochs};
+use crate::epochs::{Epochs, StoredEpochs};
 use crate::names;
 
-/// Identifies a partition by topic id and partition number.
-pub(crate) type Key = (Uuid, i32);
+/// Identifies a partition by topic id and partition index.
+pub(crate) type TopicIdPartition = (Uuid, i32);
 
 /// "WC" and the version of the format. Version 2 adds [`Catalogue::marks_from`] and is written only
 /// if that differs from `journal_start`.
-const MAGIC: u32 = 0x5743_0001;
-const MAGIC_WITH_MARKS_FROM: u32 = 0x5743_0002;
+const MAGIC_V1: u32 = 0x5743_0001;
+const MAGIC_V2: u32 = 0x5743_0002;
 
 /// The position after the checksum, where the bytes that it covers begin.
-const COVERED_FROM: usize = 8;
+const CRC_COVERAGE_START: usize = 8;
 
 /// Flag: the log was closed cleanly, and a [`CleanClose`] follows.
-const RESTS: u8 = 1;
+const FLAG_CLEAN_CLOSE: u8 = 1;
 /// Flag: there is a checksum of index files.
-const INDEXED: u8 = 2;
+const FLAG_INDEX_CHECKSUM: u8 = 2;
 /// Flag: there are leader epochs.
-const EPOCHS: u8 = 4;
+const FLAG_EPOCHS: u8 = 4;
 /// Flag: the log was closed cleanly, and has an open transaction.
-const OPEN_TRANSACTION: u8 = 8;
+const FLAG_OPEN_TRANSACTION: u8 = 8;
 /// Flag: the log has quarantined ranges.
-const DAMAGED: u8 = 16;
+const FLAG_DAMAGED: u8 = 16;
 
-/// A log's *marks*: its start offset, and how far it is durable. `recovery_point <= durable_end`.
+/// The offsets that recovery needs of a log: where it starts, and how far it is durable. `recovery_point <= durable_end`. The pages under docs/format call them *marks*.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Marks {
+pub(crate) struct CheckpointOffsets {
     /// The first offset in the log.
     pub log_start: Offset,
     /// Everything before this offset was synced in its segment, together with the small files that
@@ -59,10 +57,11 @@ pub(crate) struct Marks {
     pub durable_end: Offset,
 }
 
-impl Marks {
-    /// Combines two sets of marks, taking the higher offset of each field.
-    pub fn highest(self, other: Marks) -> Marks {
-        Marks {
+impl CheckpointOffsets {
+    /// Takes the higher offset of each field.
+    #[deprecated = "RN:pub:4531013:highest:max_per_field"]
+    pub fn highest(self, other: CheckpointOffsets) -> CheckpointOffsets {
+        CheckpointOffsets {
             log_start: self.log_start.max(other.log_start),
             recovery_point: self.recovery_point.max(other.recovery_point),
             durable_end: self.durable_end.max(other.durable_end),
@@ -74,11 +73,15 @@ impl Marks {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CleanClose {
     /// Base offset and size of the last segment.
+    #[deprecated = "RN:pub:278902:last_base:last_base_offset"]
     pub last_base: Offset,
+    #[deprecated = "RN:pub:7096355:last_size:last_segment_size"]
     pub last_size: u32,
     /// The size of all segments in bytes.
+    #[deprecated = "RN:pub:1503134:bytes:total_bytes"]
     pub bytes: u64,
-    /// The time from which the age of the first segment counts.
+    /// The time from which retention counts the age of the first segment.
+    #[deprecated = "RN:pub:5130235:oldest:retention_timestamp"]
     pub oldest: Option<Timestamp>,
     /// Whether a transaction is open, so that the last stable offset is not the log end.
     pub has_open_transaction: bool,
@@ -87,38 +90,41 @@ pub(crate) struct CleanClose {
 /// The catalogue's entry for a partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CatalogueEntry {
-    pub marks: Marks,
+    #[deprecated = "RN:pub:9299461:marks:offsets"]
+    pub marks: CheckpointOffsets,
     /// `None` while the log is in use, and after a crash.
+    #[deprecated = "RN:pub:3473524:rest:clean_close"]
     pub rest: Option<CleanClose>,
     /// The checksum of the index files that were last written and synced while their segment was
-    /// active ([`crate::index::checksum`]). Index files with another checksum may be torn.
+    /// active ([`crate::index::catalogue_checksum_of`]). Index files with another checksum may be torn.
+    #[deprecated = "RN:pub:2352087:index:index_checksum"]
     pub index: Option<u32>,
-    /// The start offset of each leader epoch before `epochs_to`. `None` if an older version wrote
-    /// the catalogue and Kafka's file has the epochs.
-    pub epochs: Option<ListedEpochs>,
+    /// The start offset of each leader epoch before `epochs_valid_end`. `None` if an older version wrote the catalogue and Kafka's file has the epochs.
+    pub epochs: Option<StoredEpochs>,
     /// The recovery point when `epochs` was written. The journal may have raised the recovery point
     /// since. Epochs that began in between are not in the list.
+    #[deprecated = "RN:pub:7913590:epochs_to:epochs_valid_end"]
     pub epochs_to: Offset,
     /// The log has quarantined ranges, so the file that lists them must exist.
     pub is_damaged: bool,
 }
 
 impl CatalogueEntry {
-    /// Copies the leader epochs from `before`, the entry of this log before a truncation. Leaves out the epochs that start at or after
-    /// the new end. An empty log gets none.
-    pub fn keep_epochs(&mut self, before: &CatalogueEntry) {
-        let Marks { log_start, durable_end: end, .. } = self.marks;
+    /// Copies the leader epochs from `old_entry`, the entry of this log before a truncation. Leaves out the epochs that start at or after the new end. An empty log gets none.
+    #[deprecated = "RN:pub:3742622:keep_epochs:inherit_epochs"]
+    pub fn keep_epochs(&mut self, old_entry: &CatalogueEntry) {
+        let CheckpointOffsets { log_start, durable_end: end, .. } = self.marks;
         let survives = |(_, start): &(LeaderEpoch, Offset)| *start < end && log_start < end;
-        let surviving = |epochs: &ListedEpochs| -> ListedEpochs {
+        let surviving = |epochs: &StoredEpochs| -> StoredEpochs {
             epochs.iter().copied().take_while(survives).collect()
         };
-        self.epochs = before.epochs.as_ref().map(surviving);
-        self.epochs_to = before.epochs_to.min(end);
+        self.epochs = old_entry.epochs.as_ref().map(surviving);
+        self.epochs_to = old_entry.epochs_to.min(end);
     }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Topic {
+pub(crate) struct TopicEntry {
     pub name: String,
     pub partitions: BTreeMap<i32, CatalogueEntry>,
 }
@@ -128,211 +134,261 @@ pub(crate) struct Topic {
 pub(crate) struct Catalogue {
     /// The first journal entry that is still needed.
     pub journal_start: u64,
-    /// The first journal entry whose marks are not covered by the catalogue. Never before
-    /// `journal_start`.
+    /// The first journal entry whose checkpoint offsets are not covered by the catalogue. Never before `journal_start`.
+    #[deprecated = "RN:pub:1687676:marks_from:offsets_replay_start"]
     pub marks_from: u64,
-    pub topics: BTreeMap<Uuid, Topic>,
+    pub topics: BTreeMap<Uuid, TopicEntry>,
 }
 
 impl Catalogue {
-    pub fn get(&self, key: Key) -> Option<&CatalogueEntry> {
-        self.topics.get(&key.0)?.partitions.get(&key.1)
+    pub fn get(&self, (topic_id, partition): TopicIdPartition) -> Option<&CatalogueEntry> {
+        self.topics.get(&topic_id)?.partitions.get(&partition)
     }
 
-    pub fn get_mut(&mut self, key: Key) -> Option<&mut CatalogueEntry> {
-        self.topics.get_mut(&key.0)?.partitions.get_mut(&key.1)
+    pub fn get_mut(
+        &mut self,
+        (topic_id, partition): TopicIdPartition,
+    ) -> Option<&mut CatalogueEntry> {
+        self.topics.get_mut(&topic_id)?.partitions.get_mut(&partition)
     }
 
     /// The entry of a partition. Creates it if it is missing.
-    pub fn entry(&mut self, key: Key, topic: &str) -> &mut CatalogueEntry {
-        let entry = self
+    pub fn entry(
+        &mut self,
+        (topic_id, partition): TopicIdPartition,
+        topic: &str,
+    ) -> &mut CatalogueEntry {
+        let topic_entry = self
             .topics
-            .entry(key.0)
-            .or_insert_with(|| Topic { name: topic.to_owned(), partitions: BTreeMap::new() });
-        entry.partitions.entry(key.1).or_default()
+            .entry(topic_id)
+            .or_insert_with(|| TopicEntry { name: topic.to_owned(), partitions: BTreeMap::new() });
+        topic_entry.partitions.entry(partition).or_default()
     }
 
-    pub fn remove(&mut self, key: Key) -> Option<CatalogueEntry> {
-        let topic = self.topics.get_mut(&key.0)?;
-        let listed = topic.partitions.remove(&key.1);
+    /// Removes and returns the entry of a partition. A topic is removed with its last partition.
+    pub fn remove(&mut self, (topic_id, partition): TopicIdPartition) -> Option<CatalogueEntry> {
+        let topic = self.topics.get_mut(&topic_id)?;
+        let entry = topic.partitions.remove(&partition);
         if topic.partitions.is_empty() {
-            self.topics.remove(&key.0);
+            self.topics.remove(&topic_id);
         }
-        listed
+        entry
     }
 
     /// All partitions, with the names of their topics.
-    pub fn iter(&self) -> impl Iterator<Item = (Key, &str, &CatalogueEntry)> {
-        self.topics.iter().flat_map(|(id, topic)| {
-            let all = topic.partitions.iter();
-            all.map(|(number, listed)| ((*id, *number), &*topic.name, listed))
+    pub fn iter(&self) -> impl Iterator<Item = (TopicIdPartition, &str, &CatalogueEntry)> {
+        self.topics.iter().flat_map(|(topic_id, topic)| {
+            let partitions = topic.partitions.iter();
+            partitions.map(|(partition, entry)| ((*topic_id, *partition), &*topic.name, entry))
         })
     }
 
-    /// Encodes the file.
+    /// Encodes the catalogue file, which has the state of every partition in the log directory. Uses format version 2 only if replay has to skip the checkpoint offsets in some journal entries whose records it still needs.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
-        let has_marks_from = self.marks_from > self.journal_start;
-        let magic = if has_marks_from { MAGIC_WITH_MARKS_FROM } else { MAGIC };
+        let is_v2 = self.marks_from > self.journal_start;
+        let magic = if is_v2 { MAGIC_V2 } else { MAGIC_V1 };
         bytes.extend(magic.to_be_bytes());
+        // The checksum is filled in at the end.
         bytes.extend([0; 4]);
         bytes.extend(self.journal_start.to_be_bytes());
-        if has_marks_from {
+        if is_v2 {
             bytes.extend(self.marks_from.to_be_bytes());
         }
 
         bytes.extend(u32::try_from(self.topics.len()).unwrap_or(u32::MAX).to_be_bytes());
-        for (id, topic) in &self.topics {
-            bytes.extend(id.as_bytes());
+        for (topic_id, topic) in &self.topics {
+            bytes.extend(topic_id.as_bytes());
             bytes.extend(u16::try_from(topic.name.len()).unwrap_or(u16::MAX).to_be_bytes());
             bytes.extend(topic.name.as_bytes());
             bytes.extend(u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX).to_be_bytes());
-            for (number, listed) in &topic.partitions {
-                put(&mut bytes, *number, listed);
+            for (partition, entry) in &topic.partitions {
+                encode_entry(&mut bytes, *partition, entry);
             }
         }
 
-        let crc = records::crc::crc32c(bytes.get(COVERED_FROM..).unwrap_or_default());
-        if let Some(checksum_field) = bytes.get_mut(4..COVERED_FROM) {
+        let crc = records::crc::crc32c(bytes.get(CRC_COVERAGE_START..).unwrap_or_default());
+        if let Some(checksum_field) = bytes.get_mut(4..CRC_COVERAGE_START) {
             checksum_field.copy_from_slice(&crc.to_be_bytes());
         }
         bytes
     }
 
-    /// Decodes the file, or says what is wrong with it.
+    /// Decodes the catalogue file, which has the state of every partition in the log directory. The error says what is wrong with it.
     pub fn decode(bytes: &[u8]) -> Result<Catalogue, &'static str> {
-        let mut from = Cursor(bytes);
-        let covered = bytes.get(COVERED_FROM..).unwrap_or_default();
-        let magic = from.u32();
-        if magic != Some(MAGIC) && magic != Some(MAGIC_WITH_MARKS_FROM) {
+        let mut cursor = Cursor(bytes);
+        let checksummed_bytes = bytes.get(CRC_COVERAGE_START..).unwrap_or_default();
+        let magic = cursor.u32();
+        if magic != Some(MAGIC_V1) && magic != Some(MAGIC_V2) {
             return Err("it is not a catalogue or has an unsupported version");
         }
-        if from.u32() != Some(records::crc::crc32c(covered)) {
+        if cursor.u32() != Some(records::crc::crc32c(checksummed_bytes)) {
             return Err("its checksum does not match its content");
         }
 
         let mut catalogue = Catalogue::default();
-        let has_marks_from = magic == Some(MAGIC_WITH_MARKS_FROM);
-        fill(&mut from, &mut catalogue, has_marks_from)
-            .filter(|()| from.0.is_empty())
+        let version = if magic == Some(MAGIC_V2) { FormatVersion::V2 } else { FormatVersion::V1 };
+        decode_body(&mut cursor, &mut catalogue, version)
+            .filter(|()| cursor.0.is_empty())
             .ok_or("its length is wrong")?;
         Ok(catalogue)
     }
 }
 
-/// Appends the encoded entry of partition `number` to `bytes`: flags, marks, and the optional parts that the flags announce.
-fn put(bytes: &mut Vec<u8>, number: i32, listed: &CatalogueEntry) {
-    let Marks { log_start, recovery_point, durable_end } = listed.marks;
-    bytes.extend(number.to_be_bytes());
-    let rests = if listed.rest.is_some() { RESTS } else { 0 };
-    let indexed = if listed.index.is_some() { INDEXED } else { 0 };
-    let epochs = if listed.epochs.is_some() { EPOCHS } else { 0 };
-    let is_open = listed.rest.is_some_and(|rest| rest.has_open_transaction);
-    let damaged = if listed.is_damaged { DAMAGED } else { 0 };
-    bytes.push(rests | indexed | epochs | damaged | if is_open { OPEN_TRANSACTION } else { 0 });
+/// Appends a partition's catalogue entry to `bytes`: flags, checkpoint offsets, and the optional parts that the flags announce.
+fn encode_entry(bytes: &mut Vec<u8>, partition: i32, entry: &CatalogueEntry) {
+    let CheckpointOffsets { log_start, recovery_point, durable_end } = entry.marks;
+    bytes.extend(partition.to_be_bytes());
+    let clean_close_flag = if entry.rest.is_some() { FLAG_CLEAN_CLOSE } else { 0 };
+    let index_flag = if entry.index.is_some() { FLAG_INDEX_CHECKSUM } else { 0 };
+    let epochs_flag = if entry.epochs.is_some() { FLAG_EPOCHS } else { 0 };
+    let has_open_transaction =
+        entry.rest.is_some_and(|clean_close| clean_close.has_open_transaction);
+    let damaged_flag = if entry.is_damaged { FLAG_DAMAGED } else { 0 };
+    let transaction_flag = if has_open_transaction { FLAG_OPEN_TRANSACTION } else { 0 };
+    bytes.push(clean_close_flag | index_flag | epochs_flag | damaged_flag | transaction_flag);
 
-    // A reader trusts the list of epochs up to the recovery point.
-    let recovery_point = recovery_point.min(listed.epochs_to.max(log_start));
+    // Recovery trusts the list of epochs up to the stored recovery point, so that must not be beyond what the list covers.
+    let recovery_point = recovery_point.min(entry.epochs_to.max(log_start));
     for offset in [log_start, recovery_point, durable_end] {
         bytes.extend(offset.0.to_be_bytes());
     }
 
-    if let Some(CleanClose { last_base, last_size, bytes: total_bytes, oldest, .. }) = listed.rest {
-        bytes.extend(last_base.0.to_be_bytes());
-        bytes.extend(last_size.to_be_bytes());
+    if let Some(CleanClose {
+        last_base: last_base_offset,
+        last_size: last_segment_size,
+        bytes: total_bytes,
+        oldest: retention_timestamp,
+        ..
+    }) = entry.rest
+    {
+        bytes.extend(last_base_offset.0.to_be_bytes());
+        bytes.extend(last_segment_size.to_be_bytes());
         bytes.extend(total_bytes.to_be_bytes());
-        bytes.extend(oldest.unwrap_or(Timestamp::NONE).0.to_be_bytes());
+        bytes.extend(retention_timestamp.unwrap_or(Timestamp::NONE).0.to_be_bytes());
     }
 
-    if let Some(checksum) = listed.index {
+    if let Some(checksum) = entry.index {
         bytes.extend(checksum.to_be_bytes());
     }
 
-    if let Some(epochs) = &listed.epochs {
+    if let Some(epochs) = &entry.epochs {
         bytes.extend(u32::try_from(epochs.len()).unwrap_or(u32::MAX).to_be_bytes());
-        for (epoch, start) in &**epochs {
+        for (epoch, start_offset) in &**epochs {
             bytes.extend(epoch.0.to_be_bytes());
-            bytes.extend(start.0.to_be_bytes());
+            bytes.extend(start_offset.0.to_be_bytes());
         }
     }
 }
 
-fn take_name(from: &mut Cursor<'_>) -> Option<String> {
-    let len = from.u16()?;
-    String::from_utf8(from.take(usize::from(len))?.to_vec()).ok()
+fn decode_topic_name(cursor: &mut Cursor<'_>) -> Option<String> {
+    let len = cursor.u16()?;
+    String::from_utf8(cursor.take(usize::from(len))?.to_vec()).ok()
 }
 
-/// Decodes everything after the checksum into `catalogue`. Returns `None` if the bytes end early or are invalid.
-fn fill(from: &mut Cursor<'_>, catalogue: &mut Catalogue, has_marks_from: bool) -> Option<()> {
-    catalogue.journal_start = from.u64()?;
-    catalogue.marks_from = if has_marks_from {
-        from.u64().filter(|entry| *entry > catalogue.journal_start)?
-    } else {
-        catalogue.journal_start
+/// The version of the catalogue's file format.
+#[derive(Clone, Copy)]
+enum FormatVersion {
+    V1,
+    /// Adds [`Catalogue::marks_from`].
+    V2,
+}
+
+/// Decodes the part of the catalogue file after its checksum: the journal entries at which replay starts, and every topic with its partitions. Returns `None` if the bytes end early or are invalid.
+fn decode_body(
+    cursor: &mut Cursor<'_>,
+    catalogue: &mut Catalogue,
+    version: FormatVersion,
+) -> Option<()> {
+    catalogue.journal_start = cursor.u64()?;
+    catalogue.marks_from = match version {
+        FormatVersion::V1 => catalogue.journal_start,
+        // Version 2 is written only if the two differ.
+        FormatVersion::V2 => cursor.u64().filter(|sequence| *sequence > catalogue.journal_start)?,
     };
 
-    for _ in 0..from.u32()? {
-        let id = Uuid::from_bytes(from.array()?);
-        let mut topic = Topic { name: take_name(from)?, partitions: BTreeMap::new() };
-        for _ in 0..from.u32()? {
-            let number = from.i32()?;
-            topic.partitions.insert(number, take_listed(from)?);
+    for _ in 0..cursor.u32()? {
+        let topic_id = Uuid::from_bytes(cursor.array()?);
+        let mut topic =
+            TopicEntry { name: decode_topic_name(cursor)?, partitions: BTreeMap::new() };
+        for _ in 0..cursor.u32()? {
+            let partition = cursor.i32()?;
+            topic.partitions.insert(partition, decode_entry(cursor)?);
         }
-        catalogue.topics.insert(id, topic);
+        catalogue.topics.insert(topic_id, topic);
     }
     Some(())
 }
 
-/// Decodes the entry of one partition, after its number. Returns `None` if the bytes end early or are invalid.
-fn take_listed(from: &mut Cursor<'_>) -> Option<CatalogueEntry> {
-    let [flags] = from.array()?;
-    let log_start = from.i64().map(Offset)?;
-    let recovery_point = from.i64().map(Offset)?;
-    let durable_end = from.i64().map(Offset)?;
-    let rest = if flags & RESTS == 0 {
+/// Decodes the stored state of one partition: flags, checkpoint offsets, and the optional parts that the flags announce. Returns `None` if the bytes end early or are invalid.
+fn decode_entry(cursor: &mut Cursor<'_>) -> Option<CatalogueEntry> {
+    let [flags] = cursor.array()?;
+    let log_start = cursor.i64().map(Offset)?;
+    let recovery_point = cursor.i64().map(Offset)?;
+    let durable_end = cursor.i64().map(Offset)?;
+    let clean_close = if flags & FLAG_CLEAN_CLOSE == 0 {
         None
     } else {
         Some(CleanClose {
-            last_base: from.i64().map(Offset)?,
-            last_size: from.u32()?,
-            bytes: from.u64()?,
-            oldest: from.i64().map(Timestamp).filter(|time| time.is_some()),
-            has_open_transaction: flags & OPEN_TRANSACTION != 0,
+            last_base: cursor.i64().map(Offset)?,
+            last_size: cursor.u32()?,
+            bytes: cursor.u64()?,
+            oldest: cursor.i64().map(Timestamp).filter(|time| time.is_some()),
+            has_open_transaction: flags & FLAG_OPEN_TRANSACTION != 0,
         })
     };
 
-    let index = if flags & INDEXED == 0 { None } else { Some(from.u32()?) };
-    let epochs = if flags & EPOCHS == 0 { None } else { Some(take_epochs(from)?) };
-    let marks = Marks { log_start, recovery_point, durable_end };
-    let is_damaged = flags & DAMAGED != 0;
-    Some(CatalogueEntry { marks, rest, index, epochs, epochs_to: recovery_point, is_damaged })
+    let index_checksum = if flags & FLAG_INDEX_CHECKSUM == 0 { None } else { Some(cursor.u32()?) };
+    let epochs = if flags & FLAG_EPOCHS == 0 { None } else { Some(decode_epochs(cursor)?) };
+    let offsets = CheckpointOffsets { log_start, recovery_point, durable_end };
+    let is_damaged = flags & FLAG_DAMAGED != 0;
+    Some(CatalogueEntry {
+        marks: offsets,
+        rest: clean_close,
+        index: index_checksum,
+        epochs,
+        epochs_to: recovery_point,
+        is_damaged,
+    })
 }
 
-fn take_epochs(from: &mut Cursor<'_>) -> Option<ListedEpochs> {
+/// Decodes a list of leader epochs with their start offsets. Returns `None` if the bytes end early, or if epochs or offsets do not increase.
+fn decode_epochs(cursor: &mut Cursor<'_>) -> Option<StoredEpochs> {
     let mut entries = Vec::new();
-    for _ in 0..from.u32()? {
-        let epoch = from.i32()?;
-        entries.push((LeaderEpoch(epoch), from.i64().map(Offset)?));
+    for _ in 0..cursor.u32()? {
+        let epoch = cursor.i32()?;
+        entries.push((LeaderEpoch(epoch), cursor.i64().map(Offset)?));
     }
-    Epochs::of_list(&entries).map(|_| entries.into())
+    Epochs::from_stored(&entries).map(|_| entries.into())
 }
 
 impl fmt::Display for CatalogueEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Marks { log_start, recovery_point, durable_end } = self.marks;
+        let CheckpointOffsets { log_start, recovery_point, durable_end } = self.marks;
         write!(
             f,
             "logStart: {log_start} recoveryPoint: {recovery_point} durableEnd: {durable_end}"
         )?;
         match &self.rest {
             None => f.write_str(" in use"),
-            Some(CleanClose { last_base, last_size, bytes, has_open_transaction, .. }) => {
-                write!(f, " at rest, segment: {last_base} size: {last_size} of {bytes}")?;
+            Some(CleanClose {
+                last_base: last_base_offset,
+                last_size: last_segment_size,
+                bytes: total_bytes,
+                has_open_transaction,
+                ..
+            }) => {
+                write!(
+                    f,
+                    " at rest, segment: {last_base_offset} size: {last_segment_size} of {total_bytes}"
+                )?;
                 f.write_str(if *has_open_transaction { " open transaction" } else { "" })
             }
         }?;
-        for (nth, (epoch, start)) in self.epochs.iter().flat_map(|all| all.iter()).enumerate() {
-            write!(f, "{} {epoch}@{start}", if nth == 0 { " epochs:" } else { "" })?;
+        for (index, (epoch, start)) in
+            self.epochs.iter().flat_map(|epochs| epochs.iter()).enumerate()
+        {
+            write!(f, "{} {epoch}@{start}", if index == 0 { " epochs:" } else { "" })?;
         }
         Ok(())
     }
@@ -340,11 +396,11 @@ impl fmt::Display for CatalogueEntry {
 
 /// Formats the catalogue as human-readable lines.
 pub(crate) fn describe(catalogue: &Catalogue) -> impl Iterator<Item = String> {
-    let first = format!("journal: from entry {} on", catalogue.journal_start);
-    let listed = catalogue.iter().map(|((id, partition), topic, listed)| {
-        format!("topic: {topic} partition: {partition} topicId: {} {listed}", names::id_text(id))
+    let heading = format!("journal: from entry {} on", catalogue.journal_start);
+    let partition_lines = catalogue.iter().map(|((id, partition), topic, entry)| {
+        format!("topic: {topic} partition: {partition} topicId: {} {entry}", names::id_text(id))
     });
-    std::iter::once(first).chain(listed)
+    std::iter::once(heading).chain(partition_lines)
 }
 
 #[cfg(test)]
@@ -352,7 +408,7 @@ mod tests {
     use super::*;
 
     fn listed(
-        marks: Marks,
+        marks: CheckpointOffsets,
         rest: Option<CleanClose>,
         index: Option<u32>,
         epochs: &[(i32, i64)],
@@ -370,7 +426,7 @@ mod tests {
     }
 
     fn sample() -> Catalogue {
-        let marks = |log_start, recovery_point, durable_end| Marks {
+        let marks = |log_start, recovery_point, durable_end| CheckpointOffsets {
             log_start: Offset(log_start),
             recovery_point: Offset(recovery_point),
             durable_end: Offset(durable_end),

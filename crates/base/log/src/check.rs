@@ -2,25 +2,25 @@
 //! very bytes that passed.
 //!
 //! The checksum covers a batch from its attributes on. A base offset must continue the previous
-//! batch, or else leave room for the next one. A leader epoch must be the one in the list of
-//! epochs. What this finds is a suspicion; [`crate::examine`] decides.
+//! batch, or else not overlap the next one. A leader epoch must be the one in the list of
+//! epochs. What this finds is a suspicion; [`crate::find_damaged_parts`] decides.
 
 use bytes::Bytes;
 use env::File;
 use records::{BatchHeader, Offset, batches};
 
 use crate::error::LogError;
-use crate::index::relative;
+use crate::index::to_relative_offset;
 use crate::log::Log;
 use crate::page_cache::{is_cached, read_uncached};
 use crate::region::Region;
-use crate::segment::{Extent, Segment};
+use crate::segment::{Segment, SegmentEnd};
 use crate::slice::{Slice, Wait};
-use crate::walk::{WalkError, damaged, in_order, to_usize};
+use crate::walk::{WalkError, check_offset_order, damage_at, to_usize};
 
 /// A thread that must not wait verifies at most this much. It takes about as long as passing the
 /// work to another thread. Larger reads from the disk bypass the page cache.
-const SMALL_BYTES_MAX: usize = 128 << 10;
+const SMALL_READ_BYTES_MAX: usize = 128 << 10;
 
 /// A segment as one read sees it.
 #[derive(Clone, Copy)]
@@ -28,12 +28,13 @@ pub(crate) struct SegmentView<'a> {
     pub segment: &'a Segment,
     /// Does not wait for the disk unless `wait` allows it.
     pub file: &'a dyn File,
-    pub extent: Extent,
+    #[deprecated = "RN:pub:6822208:extent:segment_end"]
+    pub extent: SegmentEnd,
     pub wait: Wait,
 }
 
 /// The batch that a search has found. Its header is not verified yet.
-pub(crate) struct Located {
+pub(crate) struct LocatedBatch {
     pub position: u32,
     pub header: BatchHeader,
     /// The position of the batch before it, if the search has passed one.
@@ -44,112 +45,121 @@ pub(crate) struct Located {
 
 /// The batches at the beginning of a buffer that have passed.
 #[derive(Clone, Copy)]
-struct Intact {
+struct VerifiedPrefix {
     len: usize,
-    next: Offset,
+    next_offset: Offset,
 }
 
 impl Log {
-    /// Returns the batches from `first` up to the position `stop`. If one is damaged, returns those
-    /// before it, and fails only if there are none.
+    /// Reads the batches from `first_batch` up to the file position `end_position` into memory, and verifies them. If one is damaged, returns those before it, and fails only if there are none.
     pub(crate) fn load_verified(
         &self,
         view: SegmentView<'_>,
-        first: &Located,
-        stop: u32,
+        first_batch: &LocatedBatch,
+        end_position: u32,
     ) -> Result<Slice, LogError> {
-        let start = first.header.base_offset;
-        let position = u64::from(first.position);
-        let len = to_usize(stop - first.position);
-        let is_small = len <= SMALL_BYTES_MAX;
+        let start_offset = first_batch.header.base_offset;
+        let position = u64::from(first_batch.position);
+        let len = to_usize(end_position - first_batch.position);
+        let is_small = len <= SMALL_READ_BYTES_MAX;
         if view.wait == Wait::Never && !is_small {
+            // Verifying this much would hold up a thread that must not block.
             return Err(LogError::NotInMemory);
         }
 
-        let is_cold = view.wait == Wait::ForDisk && !is_cached(view.file, position, len);
-        let loaded = if is_cold && !is_small {
+        let misses_page_cache = view.wait == Wait::ForDisk && !is_cached(view.file, position, len);
+        let read_result = if misses_page_cache && !is_small {
+            // A large read of old data would evict pages that other consumers need.
             read_uncached(view.file, position, len)
         } else {
             read_buffered(view.file, position, len)
         };
-        let bytes = loaded.map_err(|error| view.segment.fault(error.into(), start))?;
+        let bytes = read_result.map_err(|error| view.segment.fault(error.into(), start_offset))?;
 
-        let mut intact = Intact { len: 0, next: start };
-        match self.verify(view, first.position, &bytes, &mut intact) {
+        let mut verified = VerifiedPrefix { len: 0, next_offset: start_offset };
+        match self.verify_batches(view, first_batch.position, &bytes, &mut verified) {
             Ok(()) => {}
-            Err(damage @ LogError::Damaged { .. }) if intact.len > 0 => self.suspect(damage),
+            Err(damage @ LogError::Damaged { .. }) if verified.len > 0 => {
+                self.queue_damage_check(damage);
+            }
             Err(error) => return Err(error),
         }
 
         Ok(Slice {
-            start,
-            next: intact.next,
-            regions: vec![Region::of(bytes.slice(..intact.len))],
-            disk_bytes: if is_cold { len } else { 0 },
+            start: start_offset,
+            next: verified.next_offset,
+            regions: vec![Region::of(bytes.slice(..verified.len))],
+            disk_bytes: if misses_page_cache { len } else { 0 },
         })
     }
 
-    /// Verifies `bytes`, which were read at `start`, and advances `intact` up to the first damage.
-    /// [`SegmentView::confirm`] has checked the base offset of the first batch.
-    fn verify(
+    /// Checks the checksum, base offset and leader epoch of each batch in `bytes`, which were read at `start_position`. Advances `verified` past each good batch, and fails at the first damaged one. The caller has checked the base offset of the first batch.
+    fn verify_batches(
         &self,
         view: SegmentView<'_>,
-        start: u32,
+        start_position: u32,
         bytes: &[u8],
-        intact: &mut Intact,
+        verified: &mut VerifiedPrefix,
     ) -> Result<(), LogError> {
         for batch in batches(bytes) {
-            let position = start.saturating_add(u32::try_from(intact.len).unwrap_or(u32::MAX));
-            let expected = intact.next;
-            let fault = |error| view.segment.fault(error, expected);
-            let batch = batch.map_err(|error| fault(damaged(position, &error)))?;
-            batch.check_crc().map_err(|error| fault(damaged(position, &error)))?;
+            let position =
+                start_position.saturating_add(u32::try_from(verified.len).unwrap_or(u32::MAX));
+            let expected_offset = verified.next_offset;
+            let to_error = |error| view.segment.fault(error, expected_offset);
+            let batch = batch.map_err(|error| to_error(damage_at(position, &error)))?;
+            batch.check_crc().map_err(|error| to_error(damage_at(position, &error)))?;
 
-            let len = intact.len + batch.bytes.len();
+            let batch_end = verified.len + batch.bytes.len();
             let header = &batch.header;
-            if header.base_offset != expected {
-                in_order(position, expected, header.base_offset).map_err(fault)?;
-                match bytes.get(len..).and_then(|rest| BatchHeader::parse(rest).ok()) {
-                    Some(next) => view.check_room(position, header, Some(&next)),
-                    None => {
-                        view.check_room(position, header, view.after(position, header)?.as_ref())
+            if header.base_offset != expected_offset {
+                // Compaction leaves gaps, but the checksum does not cover the base offset. So the batch must at least fit between its neighbours.
+                check_offset_order(position, expected_offset, header.base_offset)
+                    .map_err(to_error)?;
+                match bytes.get(batch_end..).and_then(|rest| BatchHeader::parse(rest).ok()) {
+                    Some(next_header) => {
+                        view.check_no_overlap(position, header, Some(&next_header))
                     }
+                    None => view.check_no_overlap(
+                        position,
+                        header,
+                        view.header_after(position, header)?.as_ref(),
+                    ),
                 }
-                .map_err(fault)?;
+                .map_err(to_error)?;
             }
 
-            self.check_epoch(view, position, header)?;
-            *intact = Intact { len, next: header.next_offset() };
+            self.check_leader_epoch(view, position, header)?;
+            *verified = VerifiedPrefix { len: batch_end, next_offset: header.next_offset() };
         }
         Ok(())
     }
 
-    /// Fails if the batch contradicts the list of epochs, and no neighbour does. If one does too,
-    /// the fault is in the list, which recovery may have rebuilt from a damaged batch.
-    fn check_epoch(
+    /// Fails if the batch's leader epoch, which the checksum does not cover, contradicts the leader epoch cache. Passes if a neighbouring batch contradicts the cache too. Then the cache is wrong, which recovery may have rebuilt from a damaged batch.
+    fn check_leader_epoch(
         &self,
         view: SegmentView<'_>,
         position: u32,
         header: &BatchHeader,
     ) -> Result<(), LogError> {
-        let listed_instead = |header: &BatchHeader| {
-            self.epoch_of(header.base_offset).filter(|listed| *listed != header.leader_epoch)
+        let conflicting_epoch = |header: &BatchHeader| {
+            self.epoch_of(header.base_offset)
+                .filter(|cached_epoch| *cached_epoch != header.leader_epoch)
         };
-        let Some(listed) = listed_instead(header) else { return Ok(()) };
+        let Some(cached_epoch) = conflicting_epoch(header) else { return Ok(()) };
         let contradicts = |neighbour: Option<BatchHeader>| {
-            neighbour.is_some_and(|neighbour| listed_instead(&neighbour).is_some())
+            neighbour.is_some_and(|neighbour| conflicting_epoch(&neighbour).is_some())
         };
-        if contradicts(view.after(position, header)?)
+        if contradicts(view.header_after(position, header)?)
             || contradicts(self.header_before(view, position, header)?)
         {
             return Ok(());
         }
 
-        let what = format!("the leader epoch is {}, expected {listed}", header.leader_epoch);
+        let what = format!("the leader epoch is {}, expected {cached_epoch}", header.leader_epoch);
         Err(view.segment.fault(WalkError::Damaged { position, what }, header.base_offset))
     }
 
-    /// The header before the batch at `position`, unless that is the first of its segment.
+    /// The header of the batch before the one at `position`, which has `header`. `None` if that batch is the first of its segment.
     fn header_before(
         &self,
         view: SegmentView<'_>,
@@ -157,62 +167,69 @@ impl Log {
         header: &BatchHeader,
     ) -> Result<Option<BatchHeader>, LogError> {
         let SegmentView { segment, file, wait, .. } = view;
-        let earlier = relative(segment.base, header.base_offset).saturating_sub(1);
-        let hint = self.with_index(segment, wait, |index| index.entry_at(earlier))?;
+        let previous_relative_offset =
+            to_relative_offset(segment.base, header.base_offset).saturating_sub(1);
+        let hint =
+            self.with_index(segment, wait, |index| index.entry_at(previous_relative_offset))?;
         let mut walk = segment.headers_hinted(file, hint, 0, position);
-        let mut last = None;
-        while let Some((_, before)) =
+        let mut previous_header = None;
+        while let Some((_, visited_header)) =
             walk.next().map_err(|error| segment.fault(error, header.base_offset))?
         {
-            last = Some(before);
+            previous_header = Some(visited_header);
         }
-        Ok(last)
+        Ok(previous_header)
     }
 
-    /// Queues the segment with this `damage` for examination, without failing the read that met it.
-    pub(crate) fn suspect(&self, damage: LogError) {
-        let _ = self.reporting_damage::<()>(Err(damage));
+    /// Queues the segment with this `damage` for a scrub, without failing the read that met it.
+    pub(crate) fn queue_damage_check(&self, damage: LogError) {
+        let _ = self.queue_scrub_on_damage::<()>(Err(damage));
     }
 }
 
 impl SegmentView<'_> {
-    /// Checks the base offset of the batch that a search for `from` has found. A gap before the
-    /// batch is either the work of compaction, or damage in a header on one side of the gap.
-    pub fn confirm(self, first: &Located, from: Offset) -> Result<(), LogError> {
-        let Located { position, header, previous_position, previous_end } = first;
+    /// Checks the base offset of `batch`, which a search for the offset `from` has found. The checksum does not cover that field, so a gap before the batch is either the work of compaction, or damage in a header on one side of the gap.
+    #[deprecated = "RN:pub:1419300:confirm:check_first_batch"]
+    pub fn confirm(self, batch: &LocatedBatch, from: Offset) -> Result<(), LogError> {
+        let LocatedBatch { position, header, previous_position, previous_end } = batch;
         if header.base_offset == *previous_end {
             return Ok(());
         }
 
-        let fault = |error| self.segment.fault(error, from);
-        in_order(*position, *previous_end, header.base_offset).map_err(fault)?;
+        let to_error = |error| self.segment.fault(error, from);
+        check_offset_order(*position, *previous_end, header.base_offset).map_err(to_error)?;
         if let Some(previous) = previous_position.filter(|_| header.base_offset > from) {
-            // The reader is about to skip offsets on the word of the previous batch's header.
+            // The reader is about to skip offsets because of the previous batch's header, so that batch must pass its checksum.
             let mut walk = self.segment.batches(self.file, previous, *position).in_steps_of(0);
-            walk.next().map_err(fault)?;
+            walk.next().map_err(to_error)?;
         }
-        self.check_room(*position, header, self.after(*position, header)?.as_ref()).map_err(fault)
+        self.check_no_overlap(*position, header, self.header_after(*position, header)?.as_ref())
+            .map_err(to_error)
     }
 
-    /// Fails if a batch reaches into the `next` one, or beyond the end of the segment.
-    fn check_room(
+    /// Fails if the offsets of the batch with `header` reach into the next batch, or beyond the end of the segment.
+    fn check_no_overlap(
         self,
         position: u32,
         header: &BatchHeader,
-        next: Option<&BatchHeader>,
+        next_header: Option<&BatchHeader>,
     ) -> Result<(), WalkError> {
-        let limit = next.map_or(self.extent.next, |next| next.base_offset.min(self.extent.next));
-        in_order(position, header.next_offset(), limit)
+        let offset_limit = next_header
+            .map_or(self.extent.next, |next_header| next_header.base_offset.min(self.extent.next));
+        check_offset_order(position, header.next_offset(), offset_limit)
     }
 
-    /// The header after the batch at `position`. `None` if there is none, or if it is damaged:
-    /// the read that gets there reports that.
-    fn after(self, position: u32, header: &BatchHeader) -> Result<Option<BatchHeader>, LogError> {
+    /// The header of the batch after the one at `position`, which has `header`. `None` if there is none, or if it is damaged: the read that gets there reports that.
+    fn header_after(
+        self,
+        position: u32,
+        header: &BatchHeader,
+    ) -> Result<Option<BatchHeader>, LogError> {
         let size = u32::try_from(header.size_in_bytes()).unwrap_or(u32::MAX);
         let mut walk =
             self.segment.headers(self.file, position.saturating_add(size), self.extent.size);
         match walk.next() {
-            Ok(next) => Ok(next.map(|(_, next)| next)),
+            Ok(next_header) => Ok(next_header.map(|(_, next_header)| next_header)),
             Err(WalkError::Damaged { .. }) => Ok(None),
             Err(error) => Err(self.segment.fault(error, header.next_offset())),
         }

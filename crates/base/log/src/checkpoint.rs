@@ -13,13 +13,13 @@ use records::Offset;
 use records::crc::crc32c;
 
 /// The topic in the line that has the checksum.
-const CHECKSUM: &str = "#crc32c";
+const CHECKSUM_TOPIC: &str = "#crc32c";
 
-/// Identifies a partition by topic name and partition number.
-pub(crate) type Key = (String, i32);
+/// Identifies a partition by topic name and partition index.
+pub(crate) type TopicPartition = (String, i32);
 
-/// The content of the file.
-pub(crate) fn encode<'a>(entries: impl Iterator<Item = (&'a Key, Offset)>) -> String {
+/// Formats Kafka's offset checkpoint file: the version 0, the number of entries, and a line `topic partition offset` for each.
+pub(crate) fn encode<'a>(entries: impl Iterator<Item = (&'a TopicPartition, Offset)>) -> String {
     let mut lines = String::new();
     let mut count = 0_usize;
     for ((topic, partition), offset) in entries {
@@ -31,25 +31,25 @@ pub(crate) fn encode<'a>(entries: impl Iterator<Item = (&'a Key, Offset)>) -> St
 }
 
 /// Like [`encode`], with one more line that holds the checksum of the file as it would be without that line.
-pub(crate) fn encode_checked(entries: &BTreeMap<Key, Offset>) -> String {
-    let key = (CHECKSUM.to_owned(), 0);
+pub(crate) fn encode_with_checksum(entries: &BTreeMap<TopicPartition, Offset>) -> String {
+    let key = (CHECKSUM_TOPIC.to_owned(), 0);
     let checksum = checksum(entries);
     encode(entries.iter().map(|(key, offset)| (key, *offset)).chain([(&key, checksum)]))
 }
 
 /// Removes the checksum line from the decoded entries. Returns whether it matches the remaining entries, or `None` if there is no such
 /// line.
-pub(crate) fn take_checksum(entries: &mut BTreeMap<Key, Offset>) -> Option<bool> {
-    Some(entries.remove(&(CHECKSUM.to_owned(), 0))? == checksum(entries))
+pub(crate) fn take_checksum(entries: &mut BTreeMap<TopicPartition, Offset>) -> Option<bool> {
+    Some(entries.remove(&(CHECKSUM_TOPIC.to_owned(), 0))? == checksum(entries))
 }
 
-fn checksum(entries: &BTreeMap<Key, Offset>) -> Offset {
+fn checksum(entries: &BTreeMap<TopicPartition, Offset>) -> Offset {
     let text = encode(entries.iter().map(|(key, offset)| (key, *offset)));
     Offset(crc32c(text.as_bytes()).into())
 }
 
-/// Parses the file. On failure, returns the number of the first invalid line.
-pub(crate) fn decode(bytes: &[u8]) -> Result<BTreeMap<Key, Offset>, usize> {
+/// Parses Kafka's offset checkpoint file: the version 0, the number of entries, and a line `topic partition offset` for each. The error is the number of the first invalid line, counted from 1. A wrong count blames line 2.
+pub(crate) fn decode(bytes: &[u8]) -> Result<BTreeMap<TopicPartition, Offset>, usize> {
     let text = std::str::from_utf8(bytes).map_err(|_| 1_usize)?;
     let mut lines = text.lines();
     if lines.next() != Some("0") {
@@ -58,14 +58,14 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<BTreeMap<Key, Offset>, usize> {
 
     let count: usize = lines.next().and_then(|line| line.parse().ok()).ok_or(2_usize)?;
     let mut entries = BTreeMap::new();
-    for (number, line) in (3_usize..).zip(lines) {
-        let (key, offset) = parse_line(line).ok_or(number)?;
+    for (line_number, line) in (3_usize..).zip(lines) {
+        let (key, offset) = parse_line(line).ok_or(line_number)?;
         entries.insert(key, offset);
     }
     if entries.len() == count { Ok(entries) } else { Err(2) }
 }
 
-fn parse_line(line: &str) -> Option<(Key, Offset)> {
+fn parse_line(line: &str) -> Option<(TopicPartition, Offset)> {
     let mut words = line.split(' ');
     let topic = words.next()?.to_owned();
     let partition = words.next()?.parse().ok()?;

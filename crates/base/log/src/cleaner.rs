@@ -23,23 +23,24 @@ use env::Env;
 use parking_lot::Mutex;
 use records::Offset;
 
-use self::failures::{CompactionFailure, Failures};
-use self::quiet::QuietRuns;
-use crate::checkpoint::{self, Key};
+use self::failures::{CompactionFailure, CompactionFailures};
+use self::quiet::QuietLogSchedule;
+use crate::checkpoint::{self, TopicPartition};
 use crate::compact::plan::Cleanable;
-use crate::compact::{Compacted, CompactionConfig, Trigger};
+use crate::compact::{Compacted, CompactionConfig, CompactionTrigger};
 use crate::error::{CompactionError, LogError};
 use crate::files;
 use crate::log::Log;
 use crate::log_dir::LogDir;
-use crate::pace::Pace;
+use crate::throttle::Pace;
 
-const CHECKPOINT: &str = "cleaner-offset-checkpoint";
-/// Largest checkpoint that is read. It has room for a million partitions with long names.
-const CHECKPOINT_MAX: u64 = 256 << 20;
+const CHECKPOINT_FILE: &str = "cleaner-offset-checkpoint";
+/// Largest checkpoint that is read. That is enough for a million partitions with long names.
+const CHECKPOINT_BYTES_MAX: u64 = 256 << 20;
 
 /// A log that may be compacted.
 #[derive(Clone, Debug)]
+#[deprecated = "RN:pub:2081600:Candidate:CleanerCandidate"]
 pub struct Candidate {
     /// The name of its topic.
     pub topic: Arc<str>,
@@ -48,35 +49,38 @@ pub struct Candidate {
     /// The log.
     pub log: Arc<Log>,
     /// The high watermark. Records from this offset on are not compacted.
+    #[deprecated = "RN:pub:7465884:limit:high_watermark"]
     pub limit: Offset,
-    /// Whether the active segment is sealed as soon as most of the log is dirty, and not only when it is full. If the disk is short of
-    /// space, this applies to all logs. Only a log with this flag is also compacted when it is *quiet*, which means that it has too few
-    /// new records for a regular run.
+    /// Whether the active segment is rolled as soon as most of the log is dirty, and not only when it is full. If the disk is short of space, this applies to all logs. Only a log with this flag is also compacted when it is *quiet*, which means that it has too few new records for a regular run.
+    #[deprecated = "RN:pub:337536:is_sealed_early:rolls_early"]
     pub is_sealed_early: bool,
 }
 
 impl Candidate {
-    /// Returns what can be compacted, after sealing the active segment if that is worth it.
-    fn plan(&self) -> Result<Cleanable, LogError> {
-        let plan = self.log.cleanable(self.limit)?;
-        let may_seal = self.is_sealed_early || self.log.is_short_of_room();
-        if may_seal && !plan.is_due(self.log.dirty_ratio_min()) && self.log.seal_if_dirty(&plan)? {
-            return self.log.cleanable(self.limit);
+    /// Returns the part of the log that can be compacted. Only sealed segments can, so this first rolls the active segment if early rolls are allowed and that makes the log due for compaction.
+    fn roll_and_find_cleanable(&self) -> Result<Cleanable, LogError> {
+        let cleanable = self.log.cleanable(self.limit)?;
+        let may_roll = self.is_sealed_early || self.log.is_low_on_disk_space();
+        if may_roll && !cleanable.is_due(self.log.dirty_ratio_min()) {
+            let has_rolled = self.log.roll_if_dirty(&cleanable)?;
+            if has_rolled {
+                return self.log.cleanable(self.limit);
+            }
         }
-        Ok(plan)
+        Ok(cleanable)
     }
 
-    /// Compacts the log. For a quiet log, first seals the active segment if that makes records cleanable.
+    /// Compacts the log up to its high watermark. Returns `None` if there is nothing to do. A quiet log, which gets too few records to become due, first has its active segment rolled, because only sealed segments are compacted.
     fn compact(
         &self,
-        trigger: Trigger,
+        trigger: CompactionTrigger,
         config: &CompactionConfig,
-        pace: &dyn Pace,
+        throttle: &dyn Pace,
     ) -> Result<Option<Compacted>, CompactionError> {
-        if trigger == Trigger::QuietLog {
-            self.log.seal_if_cleanable(&self.log.cleanable(self.limit)?)?;
+        if trigger == CompactionTrigger::QuietLog {
+            self.log.roll_if_cleanable(&self.log.cleanable(self.limit)?)?;
         }
-        self.log.compact_for(trigger, self.limit, config, pace)
+        self.log.compact_with_trigger(trigger, self.limit, config, throttle)
     }
 }
 
@@ -84,6 +88,7 @@ impl Candidate {
 #[derive(Clone, Debug)]
 pub enum CleanerOutcome {
     /// No log is due for compaction.
+    #[deprecated = "RN:pub:2937907:Nothing:NothingDue"]
     Nothing,
     /// A log was compacted.
     Done(Candidate, Compacted),
@@ -92,18 +97,19 @@ pub enum CleanerOutcome {
 }
 
 #[derive(Debug, Default)]
-struct State {
-    ends: BTreeMap<Key, Offset>,
-    running: BTreeSet<Key>,
-    failures: Failures,
-    quiet: BTreeMap<Key, QuietRuns>,
+struct CleanerState {
+    /// The offset up to which each log was compacted.
+    cleaned_ends: BTreeMap<TopicPartition, Offset>,
+    in_progress: BTreeSet<TopicPartition>,
+    failures: CompactionFailures,
+    quiet_schedules: BTreeMap<TopicPartition, QuietLogSchedule>,
 }
 
 /// A log that is due for compaction, and why.
 struct DueLog {
-    key: Key,
+    key: TopicPartition,
     candidate: Candidate,
-    trigger: Trigger,
+    trigger: CompactionTrigger,
     dirty_ratio: f64,
 }
 
@@ -111,18 +117,18 @@ struct DueLog {
 #[derive(Debug)]
 pub struct Cleaner {
     env: Env,
-    path: PathBuf,
-    state: Mutex<State>,
+    checkpoint_path: PathBuf,
+    state: Mutex<CleanerState>,
     /// Held while the checkpoint is written.
-    file: Mutex<()>,
+    checkpoint_lock: Mutex<()>,
 }
 
 impl Cleaner {
-    /// Reads the checkpoint of a log directory.
+    /// Creates the cleaner of a log directory, and reads from its checkpoint file how far each log was compacted. If the file is missing or invalid, all logs count as dirty, which only costs repeated work.
     #[must_use]
     pub fn open(env: &Env, dir: &LogDir) -> Cleaner {
-        let path = dir.path().join(CHECKPOINT);
-        let bytes = match env.disk.read(&path, CHECKPOINT_MAX) {
+        let path = dir.path().join(CHECKPOINT_FILE);
+        let bytes = match env.disk.read(&path, CHECKPOINT_BYTES_MAX) {
             Ok(bytes) => Some(bytes),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
             Err(error) => {
@@ -134,68 +140,79 @@ impl Cleaner {
             }
         };
 
-        let ends = bytes.map_or_else(BTreeMap::new, |bytes| {
-            let mut ends = checkpoint::decode(&bytes).unwrap_or_default();
-            if checkpoint::take_checksum(&mut ends) != Some(true) {
+        let cleaned_ends = bytes.map_or_else(BTreeMap::new, |bytes| {
+            let mut cleaned_ends = checkpoint::decode(&bytes).unwrap_or_default();
+            // An offset that is too high would bring deleted keys back, so a file without a right checksum is ignored.
+            if checkpoint::take_checksum(&mut cleaned_ends) != Some(true) {
                 tracing::warn!(
                     file = %path.display(),
                     "the file is damaged, or an earlier release wrote it; all logs count as dirty"
                 );
-                ends.clear();
+                cleaned_ends.clear();
             }
-            ends
+            cleaned_ends
         });
-        let state = State { ends, ..State::default() };
-        Cleaner { env: env.clone(), path, state: Mutex::new(state), file: Mutex::new(()) }
+        let state = CleanerState { cleaned_ends, ..CleanerState::default() };
+        Cleaner {
+            env: env.clone(),
+            checkpoint_path: path,
+            state: Mutex::new(state),
+            checkpoint_lock: Mutex::new(()),
+        }
     }
 
-    /// Compacts the log that needs it most, if any log is due.
+    /// Compacts the due log with the highest dirty ratio, and saves how far it got. After a failure that may persist, the log is skipped for a growing backoff.
+    #[deprecated = "RN:pub:5892180:round:compact_next"]
     pub fn round(
         &self,
         candidates: Vec<Candidate>,
         config: &CompactionConfig,
-        pace: &dyn Pace,
+        throttle: &dyn Pace,
     ) -> CleanerOutcome {
-        let Some(DueLog { key, candidate: chosen, trigger, .. }) = self.choose(candidates) else {
+        let Some(DueLog { key, candidate, trigger, .. }) = self.choose_dirtiest_log(candidates)
+        else {
             return CleanerOutcome::Nothing;
         };
-        let result = chosen.compact(trigger, config, pace);
-        let is_skippable =
-            result.as_ref().is_err_and(|error| is_quarantined(&chosen.log, error, pace));
+        let result = candidate.compact(trigger, config, throttle);
+        let is_damage_quarantined =
+            result.as_ref().is_err_and(|error| quarantine_damage(&candidate.log, error, throttle));
         // A topic that was deleted meanwhile must leave nothing behind. A fenced log directory has
         // already been reported.
-        let is_in_use = chosen.log.check_open().is_ok();
+        let is_log_open = candidate.log.ensure_writable().is_ok();
         let mut state = self.state.lock();
-        state.running.remove(&key);
-        if let Some(quiet) = state.quiet.get_mut(&key) {
+        state.in_progress.remove(&key);
+        if let Some(quiet_schedule) = state.quiet_schedules.get_mut(&key) {
             let reached_log_end =
-                chosen.log.cleaned_end().unwrap_or_default().max(chosen.log.log_start())
-                    >= chosen.log.log_end();
-            quiet.note_run(
-                trigger == Trigger::QuietLog && result.is_ok() && reached_log_end,
-                self.env.clock.monotonic(),
-            );
+                candidate.log.cleaned_end().unwrap_or_default().max(candidate.log.log_start())
+                    >= candidate.log.log_end();
+            let now = self.env.clock.monotonic();
+            if trigger == CompactionTrigger::QuietLog && result.is_ok() && reached_log_end {
+                quiet_schedule.record_quiet_run(now);
+            } else {
+                quiet_schedule.record_run(now);
+            }
         }
 
         match result {
-            Ok(done) => {
+            Ok(stats) => {
                 state.failures.clear(&key);
-                let cleaned_end = if is_in_use { chosen.log.cleaned_end() } else { None };
-                if chosen.log.has_skipped_damage() {
+                let cleaned_end = if is_log_open { candidate.log.cleaned_end() } else { None };
+                if candidate.log.has_skipped_damage() {
                     // After its next opening, all of the log counts as dirty.
-                    state.ends.remove(&key);
+                    state.cleaned_ends.remove(&key);
                 } else {
-                    state.ends.extend(cleaned_end.map(|end| (key, end)));
+                    state.cleaned_ends.extend(cleaned_end.map(|end| (key, end)));
                 }
                 drop(state);
-                self.save();
-                done.map_or(CleanerOutcome::Nothing, |done| CleanerOutcome::Done(chosen, done))
+                self.save_checkpoint();
+                stats
+                    .map_or(CleanerOutcome::Nothing, |stats| CleanerOutcome::Done(candidate, stats))
             }
             Err(error) => {
-                if is_in_use && is_lasting(&error) && !is_skippable {
-                    state.failures.record(key, &chosen.log, &error, self.env.clock.monotonic());
+                if is_log_open && is_persistent_failure(&error) && !is_damage_quarantined {
+                    state.failures.record(key, &candidate.log, &error, self.env.clock.monotonic());
                 }
-                CleanerOutcome::Failed(chosen, error)
+                CleanerOutcome::Failed(candidate, error)
             }
         }
     }
@@ -206,38 +223,40 @@ impl Cleaner {
         self.state.lock().failures.current()
     }
 
-    /// Forgets all partitions of a deleted topic.
+    /// Removes all partitions of a deleted topic from the cleaner's checkpoint.
+    #[deprecated = "RN:pub:673696:forget:forget_topic"]
     pub fn forget(&self, topic: &str) {
         let mut state = self.state.lock();
-        let before = state.ends.len();
-        state.ends.retain(|(name, _), _| name != topic);
-        let changed = state.ends.len() != before;
+        let count_before = state.cleaned_ends.len();
+        state.cleaned_ends.retain(|(name, _), _| name != topic);
+        let has_changed = state.cleaned_ends.len() != count_before;
         drop(state);
-        if changed {
-            self.save();
+        if has_changed {
+            self.save_checkpoint();
         }
     }
 
     /// Forgets how far a partition was compacted. For a partition whose last records are replaced by others, which are not compacted
     /// yet.
     pub fn forget_partition(&self, topic: &str, partition: i32) {
-        let known = self.state.lock().ends.remove(&(topic.to_owned(), partition));
-        if known.is_some() {
-            self.save();
+        let cleaned_end = self.state.lock().cleaned_ends.remove(&(topic.to_owned(), partition));
+        if cleaned_end.is_some() {
+            self.save_checkpoint();
         }
     }
 
-    /// Chooses the log with the highest dirty ratio among those that are due, and marks it as running.
-    fn choose(&self, candidates: Vec<Candidate>) -> Option<DueLog> {
-        let mut best: Option<DueLog> = None;
+    /// Chooses the log with the highest dirty ratio among those that are due for compaction, and marks it as in progress. An internal log that gets too few records to become due (a quiet log) is due on a schedule instead.
+    fn choose_dirtiest_log(&self, candidates: Vec<Candidate>) -> Option<DueLog> {
+        let mut dirtiest: Option<DueLog> = None;
         for candidate in candidates {
             let key = (candidate.topic.to_string(), candidate.partition);
-            if !self.is_available(&key, &candidate.log) {
+            if !self.prepare_if_eligible(&key, &candidate.log) {
                 continue;
             }
 
-            let plan = match candidate.plan() {
-                Ok(plan) => plan,
+            let cleanable = match candidate.roll_and_find_cleanable() {
+                Ok(cleanable) => cleanable,
+                // Not a failure of this log's compaction: the log is gone, or the problem of its disk is reported elsewhere.
                 Err(LogError::Closed | LogError::Fenced { .. } | LogError::Full { .. }) => continue,
                 Err(error) => {
                     let now = self.env.clock.monotonic();
@@ -246,55 +265,65 @@ impl Cleaner {
                 }
             };
 
-            let is_quiet = candidate.is_sealed_early && self.is_due_as_quiet(&key, &candidate.log);
-            let trigger = if plan.is_due(candidate.log.dirty_ratio_min()) {
-                Trigger::NewRecords
-            } else if is_quiet {
-                Trigger::QuietLog
+            let is_quiet_run_due =
+                candidate.is_sealed_early && self.is_quiet_run_due(&key, &candidate.log);
+            let trigger = if cleanable.is_due(candidate.log.dirty_ratio_min()) {
+                CompactionTrigger::NewRecords
+            } else if is_quiet_run_due {
+                CompactionTrigger::QuietLog
             } else {
-                // Whatever has failed before is not needed any more.
+                // The log needs no compaction now, so an earlier failure no longer matters.
                 self.state.lock().failures.clear(&key);
                 continue;
             };
-            let dirty_ratio = plan.dirty_ratio();
-            if best.as_ref().is_none_or(|so_far| dirty_ratio > so_far.dirty_ratio) {
-                best = Some(DueLog { key, candidate, trigger, dirty_ratio });
+            let dirty_ratio = cleanable.dirty_ratio();
+            if dirtiest.as_ref().is_none_or(|other| dirty_ratio > other.dirty_ratio) {
+                dirtiest = Some(DueLog { key, candidate, trigger, dirty_ratio });
             }
         }
         // Another thread may have chosen it meanwhile.
-        best.filter(|due| self.state.lock().running.insert(due.key.clone()))
+        let due_log = dirtiest?;
+        let is_claimed = self.state.lock().in_progress.insert(due_log.key.clone());
+        is_claimed.then_some(due_log)
     }
 
-    fn is_due_as_quiet(&self, key: &Key, log: &Log) -> bool {
+    /// Whether a log that gets too few new records for a regular compaction is due for a scheduled one, which lets its tombstones expire.
+    fn is_quiet_run_due(&self, key: &TopicPartition, log: &Log) -> bool {
         let now = self.env.clock.monotonic();
         let mut state = self.state.lock();
-        state.quiet.entry(key.clone()).or_insert_with(|| QuietRuns::new(now)).is_due(log, now)
+        state
+            .quiet_schedules
+            .entry(key.clone())
+            .or_insert_with(|| QuietLogSchedule::new(now))
+            .is_due(log, now)
     }
 
-    /// Whether a log can be chosen. If the log was just opened, tells it how far it was compacted.
-    fn is_available(&self, key: &Key, log: &Log) -> bool {
+    /// Whether a log may be compacted now: no other thread compacts it, and it is not backing off after a failure. If the log was just opened, also gives it its cleaned offset from the cleaner's checkpoint.
+    fn prepare_if_eligible(&self, key: &TopicPartition, log: &Log) -> bool {
         let mut state = self.state.lock();
         let now = self.env.clock.monotonic();
-        if state.running.contains(key) || state.failures.is_pausing(key, now) {
+        if state.in_progress.contains(key) || state.failures.is_pausing(key, now) {
             return false;
         }
 
         // If the checkpoint has no entry for the log, its cleaned end stays unknown, because the file may have been lost.
         if log.cleaned_end().is_none()
-            && let Some(end) = state.ends.get(key).filter(|end| **end <= log.log_end())
+            && let Some(cleaned_end) =
+                state.cleaned_ends.get(key).filter(|cleaned_end| **cleaned_end <= log.log_end())
         {
-            log.set_cleaned_end(*end);
+            log.set_cleaned_end(*cleaned_end);
         }
         true
     }
 
-    /// Writes the checkpoint file. A failure is only logged, because it just causes repeated work after a restart.
-    fn save(&self) {
-        let _one_writer = self.file.lock();
+    /// Writes how far each log was compacted to the cleaner's checkpoint file. A failure is only logged, because it just causes repeated work after a restart.
+    fn save_checkpoint(&self) {
+        let _checkpoint_guard = self.checkpoint_lock.lock();
         let state = self.state.lock();
-        let text = checkpoint::encode_checked(&state.ends);
+        let text = checkpoint::encode_with_checksum(&state.cleaned_ends);
         drop(state);
-        if let Err(error) = files::replace(&*self.env.disk, &self.path, text.as_bytes()) {
+        if let Err(error) = files::replace(&*self.env.disk, &self.checkpoint_path, text.as_bytes())
+        {
             tracing::warn!(
                 %error,
                 "cannot save how far logs were compacted; some are compacted again after a restart"
@@ -303,19 +332,18 @@ impl Cleaner {
     }
 }
 
-/// Scrubs the segment whose damage stopped a compaction. Returns whether that quarantined a new range, so that the next run skips the
-/// segment. Returns false for any other error.
-fn is_quarantined(log: &Log, error: &CompactionError, pace: &dyn Pace) -> bool {
+/// If damaged records stopped a compaction, verifies their whole segment and quarantines what is damaged. Returns whether that quarantined a new range, so that the next run skips the segment. Returns false for any other error.
+fn quarantine_damage(log: &Log, error: &CompactionError, throttle: &dyn Pace) -> bool {
     match error {
         CompactionError::Storage(LogError::Damaged { path, .. }) => {
-            log.scrub_file(path, pace).is_ok_and(|done| done.found > 0)
+            log.scrub_file(path, throttle).is_ok_and(|report| report.found > 0)
         }
         CompactionError::Storage(_) | CompactionError::Stopped | CompactionError::Changed => false,
     }
 }
 
-/// Whether another run might fail in the same way. A full disk is reported elsewhere.
-fn is_lasting(error: &CompactionError) -> bool {
+/// Whether a compaction error may recur, so that the log should back off and be reported. A stop, a concurrent change and a closed log are no failures. A full disk and a failed (fenced) log directory are reported elsewhere.
+fn is_persistent_failure(error: &CompactionError) -> bool {
     match error {
         CompactionError::Stopped | CompactionError::Changed => false,
         CompactionError::Storage(

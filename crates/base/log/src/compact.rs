@@ -18,8 +18,7 @@
 //!
 //! A run stops when it finds damaged data, before it replaces the affected segments.
 //!
-//! Locks: `running` for the whole run, and `syncing` only for each swap. A run never waits for
-//! appends or readers.
+//! Locks: `run_lock` for the whole run, and the log's `sync_lock` only for each swap. A run never waits for appends or readers.
 
 mod filter;
 mod free;
@@ -39,20 +38,20 @@ use parking_lot::Mutex;
 use records::Offset;
 
 pub use self::filter::OffsetSet;
-use self::filter::{Filter, Selection};
-use self::hash::Secret;
-use self::key_map::{KeyMap, LOOKED_UP_TOGETHER, MapSize};
-use self::meter::Meter;
+use self::filter::{BatchFilter, RecordSelection};
+use self::hash::HashSecret;
+use self::key_map::{KeyMap, KeyMapLimits, LOOKUP_GROUP_SIZE};
+use self::meter::IoMeter;
 pub use self::plan::Cleanable;
 use self::rewrite::check_base_offset;
-use self::transactions::{TransactionScan, Transactions};
-use crate::error::{CompactionError, LogError, codec_text};
+use self::transactions::{TransactionScan, TransactionTracker};
+use crate::error::{CompactionError, LogError, codec_error_message};
 use crate::log::Log;
-use crate::pace::Pace;
-use crate::section::Section;
+use crate::section::UncompressedRecords;
 use crate::segment::{Segment, SegmentCache};
 use crate::slice::Wait;
-use crate::transactions::aborted::Entry;
+use crate::throttle::Pace;
+use crate::transactions::aborted::TxnIndexEntry;
 
 /// The size of the key map.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -71,20 +70,24 @@ impl Default for CompactionConfig {
 
 /// Why a compaction runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Trigger {
+pub(crate) enum CompactionTrigger {
     NewRecords,
     /// The log has too few new records for a regular run. This run needs no dirty part, because tombstones may have expired.
     QuietLog,
 }
 
-/// The result of a run.
+/// The result of one compaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[deprecated = "RN:pub:6255672:Compacted:CompactionStats"]
 pub struct Compacted {
     /// The offset where the dirty part began.
+    #[deprecated = "RN:pub:8413245:from:start_offset"]
     pub from: Offset,
     /// Everything before this offset is compacted now.
+    #[deprecated = "RN:pub:5062175:end:end_offset"]
     pub end: Offset,
     /// The number of keys in the dirty part.
+    #[deprecated = "RN:pub:7938838:keys:key_count"]
     pub keys: usize,
     /// The number of bytes read, for the map and for rewriting together.
     pub bytes_read: u64,
@@ -100,7 +103,7 @@ pub struct Compacted {
 
 impl Compacted {
     /// Counts a group of segments, and the one that replaces it.
-    fn count(&mut self, group: &[Arc<Segment>], cleaned: &rewrite::CleanedSegment) {
+    fn add_group(&mut self, group: &[Arc<Segment>], cleaned: &rewrite::CleanedSegment) {
         self.bytes_before += group.iter().map(|old| u64::from(old.extent().size)).sum::<u64>();
         self.bytes_after += u64::from(cleaned.extent.size);
         self.segments_before += group.len();
@@ -121,150 +124,159 @@ impl Log {
         self.compaction.cleaned_end.store(end.0, Ordering::Release);
     }
 
-    /// Keeps tombstones and transaction markers from `offset` on, even past their delete horizon, because another
-    /// replica may still need them. The headers next to a change of the leader epoch stay too. Also holds for a run that is under way.
+    /// Makes compaction retain tombstones and transaction markers from `offset` on, even past their delete horizon, because another replica may still need them. The batch headers next to a change of the leader epoch stay too. Also applies to a compaction that is in progress.
+    #[deprecated = "RN:pub:5970354:keep_marks_from:retain_tombstones_from"]
     pub fn keep_marks_from(&self, offset: Offset) {
-        self.compaction.marks_kept_from.store(offset.0, Ordering::Release);
+        self.compaction.tombstones_retained_from.store(offset.0, Ordering::Release);
     }
 
     /// Whether a compaction has skipped a damaged segment. If so, the next run begins at the log start once no segment is damaged.
     pub(crate) fn has_skipped_damage(&self) -> bool {
-        self.compaction.has_skipped.load(Ordering::Acquire)
+        self.compaction.has_skipped_damage.load(Ordering::Acquire)
     }
 
     /// Tombstones below this offset may expire.
     pub(crate) fn expirable_end(&self) -> Offset {
-        self.log_end().min(Offset(self.compaction.marks_kept_from.load(Ordering::Acquire)))
+        self.log_end().min(Offset(self.compaction.tombstones_retained_from.load(Ordering::Acquire)))
     }
 
-    /// Compacts the log below `limit`, as far as the key map has room. Returns `None` if there is
-    /// nothing to do.
+    /// Compacts the log below the offset `limit`, as far as the keys fit into the key map. Returns `None` if there is nothing to do.
     pub fn compact(
         &self,
         limit: Offset,
         config: &CompactionConfig,
-        pace: &dyn Pace,
+        throttle: &dyn Pace,
     ) -> Result<Option<Compacted>, CompactionError> {
-        self.compact_for(Trigger::NewRecords, limit, config, pace)
+        self.compact_with_trigger(CompactionTrigger::NewRecords, limit, config, throttle)
     }
 
-    /// Like [`Log::compact`], for the given trigger. Afterwards, removes the files of deleted segments whose delay is over.
-    pub(crate) fn compact_for(
+    /// Compacts the log below the offset `limit`, one compaction at a time. Afterwards, removes the files of replaced segments whose delete delay is over. Returns `None` if there is nothing to do.
+    pub(crate) fn compact_with_trigger(
         &self,
-        trigger: Trigger,
+        trigger: CompactionTrigger,
         limit: Offset,
         config: &CompactionConfig,
-        pace: &dyn Pace,
+        throttle: &dyn Pace,
     ) -> Result<Option<Compacted>, CompactionError> {
-        let _one_at_a_time = self.compaction.running.lock();
-        self.check_open()?;
-        let compacted = self.compact_locked(trigger, limit, config, pace);
+        let _guard = self.compaction.run_lock.lock();
+        self.ensure_writable()?;
+        let result = self.compact_locked(trigger, limit, config, throttle);
         // By now nothing holds on to the replaced segments.
-        self.fencing(self.remove_due())?;
-        compacted
+        self.fence_dir_on_error(self.remove_expired_files())?;
+        result
     }
 
-    /// Runs one compaction: selects the sealed segments below `limit`, builds the key map from the dirty ones, and rewrites the
-    /// segments group by group. The caller holds the `running` lock.
+    /// Runs one compaction: selects the sealed segments below the offset `limit`, builds the key map from the dirty ones, and rewrites the segments group by group. Returns `None` if there is nothing to do. The caller holds the compaction's `run_lock`.
     fn compact_locked(
         &self,
-        trigger: Trigger,
+        trigger: CompactionTrigger,
         limit: Offset,
         config: &CompactionConfig,
-        pace: &dyn Pace,
+        throttle: &dyn Pace,
     ) -> Result<Option<Compacted>, CompactionError> {
         let limit = limit.min(self.durable_end());
-        let mut plan = self.cleanable(limit)?;
-        let first_dirty = plan.first_dirty;
-        let is_needless = |end: Offset| match trigger {
-            Trigger::NewRecords => end <= first_dirty,
-            Trigger::QuietLog => end < first_dirty || end > limit,
+        let mut cleanable = self.cleanable(limit)?;
+        let first_dirty = cleanable.first_dirty;
+        let has_nothing_to_do = |end: Offset| match trigger {
+            CompactionTrigger::NewRecords => end <= first_dirty,
+            // A log with few new records is compacted even without a dirty part, because its tombstones may have expired.
+            CompactionTrigger::QuietLog => end < first_dirty || end > limit,
         };
-        if is_needless(plan.first_uncleanable) {
+        if has_nothing_to_do(cleanable.first_uncleanable) {
             return Ok(None);
         }
-        let all = self.segments.load_full();
+        let all_segments = self.segments.load_full();
         let log_start = self.log_start();
         // Leave segments before the log start to retention.
-        let begin = all.partition_point(|segment| segment.extent().next <= log_start);
-        let end = all.partition_point(|segment| segment.extent().next <= plan.first_uncleanable);
+        let begin = all_segments.partition_point(|segment| segment.extent().next <= log_start);
+        let end = all_segments
+            .partition_point(|segment| segment.extent().next <= cleanable.first_uncleanable);
         // Exclude the active segment. While it is empty it also ends there, but it may get records
         // at any moment.
-        let end = end.min(all.len().saturating_sub(1));
-        let (Some(segments), Some(later_segments)) = (all.get(begin..end), all.get(end..)) else {
+        let end = end.min(all_segments.len().saturating_sub(1));
+        let (Some(segments), Some(later_segments)) =
+            (all_segments.get(begin..end), all_segments.get(end..))
+        else {
             return Ok(None);
         };
         let scanned =
             self.scan_transactions(segments, later_segments, limit).map_err(CompactionError::from);
-        let TransactionScan { aborted, settled } =
-            scanned.map_err(|error| self.unless_changed(&all, error))?;
-        let end = segments.partition_point(|segment| segment.extent().next <= settled);
+        let TransactionScan { aborted, settled: decided_end } =
+            scanned.map_err(|error| self.explain_by_segment_change(&all_segments, error))?;
+        // Stop before transactions whose markers may still be truncated.
+        let end = segments.partition_point(|segment| segment.extent().next <= decided_end);
         let segments = segments.get(..end).unwrap_or_default();
-        let Some(last) = segments.last() else { return Ok(None) };
-        plan.first_uncleanable = plan.first_uncleanable.min(last.extent().next);
-        if is_needless(plan.first_uncleanable) {
+        let Some(last_segment) = segments.last() else { return Ok(None) };
+        cleanable.first_uncleanable = cleanable.first_uncleanable.min(last_segment.extent().next);
+        if has_nothing_to_do(cleanable.first_uncleanable) {
             return Ok(None);
         }
         if self.quarantine.load().is_some() && !self.is_free_of_transactions(segments) {
             // The marker of an aborted transaction may be damaged.
             return Ok(None);
         }
-        // The map lacks the keys in a quarantined range (a hole), even if a repair ends during the run.
-        let had_holes = segments.iter().any(|segment| segment.has_holes());
-        let mut meter = Meter { pace, waiting: 0, read: 0 };
-        let map = self
-            .fill_map(segments, &plan, config, &aborted, &mut meter)
-            .map_err(|error| self.unless_changed(segments, error))?;
-        if is_needless(map.end()) {
+        // The map lacks the keys in a quarantined range, even if a repair ends during the run.
+        let had_damage = segments.iter().any(|segment| segment.has_holes());
+        let mut meter = IoMeter { throttle, unreported_bytes: 0, bytes_read: 0 };
+        let key_map = self
+            .build_key_map(segments, &cleanable, config, &aborted, &mut meter)
+            .map_err(|error| self.explain_by_segment_change(segments, error))?;
+        if has_nothing_to_do(key_map.end()) {
             return Ok(None);
         }
 
-        let settings = self.config();
-        let keep_all_marks = AtomicI64::new(0);
-        let mut has_skipped = had_holes || (self.has_skipped_damage() && first_dirty > log_start);
-        let marks_kept_from = &self.compaction.marks_kept_from;
-        let mut filter =
-            Filter::new(self, Selection::Latest(&map), &aborted, limit, marks_kept_from);
-        let mut done =
-            Compacted { from: plan.first_dirty, keys: map.len(), ..Compacted::default() };
-        for group in plan::groups(segments, map.end(), &settings) {
+        let log_config = self.config();
+        let retain_all_tombstones = AtomicI64::new(0);
+        let mut has_skipped_damage =
+            had_damage || (self.has_skipped_damage() && first_dirty > log_start);
+        let tombstones_retained_from = &self.compaction.tombstones_retained_from;
+        let mut filter = BatchFilter::new(
+            self,
+            RecordSelection::LatestPerKey(&key_map),
+            &aborted,
+            limit,
+            tombstones_retained_from,
+        );
+        let mut stats =
+            Compacted { from: cleanable.first_dirty, keys: key_map.len(), ..Compacted::default() };
+        for group in plan::group_segments_by_size(segments, key_map.end(), &log_config) {
             if group.iter().any(|segment| segment.has_holes()) {
                 // Leave damaged segments alone, so that somebody can still try to recover records
                 // from them.
-                has_skipped = true;
+                has_skipped_damage = true;
                 continue;
             }
 
-            if has_skipped {
+            if has_skipped_damage {
                 // Without its tombstone, a value in a skipped segment would come back.
-                filter.marks_kept_from = &keep_all_marks;
+                filter.marks_kept_from = &retain_all_tombstones;
             }
 
             let cleaned = self
-                .rewrite(group, &aborted, &mut filter, &settings, &mut meter)
-                .map_err(|error| self.unless_changed(group, error))?;
-            done.count(group, &cleaned);
-            self.replace(group, &cleaned, &settings)?;
+                .rewrite_group(group, &aborted, &mut filter, &log_config, &mut meter)
+                .map_err(|error| self.explain_by_segment_change(group, error))?;
+            stats.add_group(group, &cleaned);
+            self.replace_segments(group, &cleaned, &log_config)?;
         }
-        done.end = map.end();
-        done.bytes_read = meter.read;
-        self.set_cleaned_end(done.end);
-        self.compaction.has_skipped.store(has_skipped, Ordering::Release);
-        Ok(Some(done))
+        stats.end = key_map.end();
+        stats.bytes_read = meter.bytes_read;
+        self.set_cleaned_end(stats.end);
+        self.compaction.has_skipped_damage.store(has_skipped_damage, Ordering::Release);
+        Ok(Some(stats))
     }
 
-    /// Replaces an error with [`CompactionError::Changed`] if one of the segments was deleted in
-    /// the meantime, because that explains the error.
-    fn unless_changed(
+    /// Replaces a storage error with [`CompactionError::Changed`] if retention or truncation has removed one of `segments_read` in the meantime, because that explains the error.
+    fn explain_by_segment_change(
         &self,
         segments_read: &[Arc<Segment>],
         error: CompactionError,
     ) -> CompactionError {
-        let current = self.segments.load();
-        let is_there =
-            |segment: &Arc<Segment>| current.iter().any(|known| Arc::ptr_eq(known, segment));
+        let current_segments = self.segments.load();
+        let is_in_log = |segment: &Arc<Segment>| {
+            current_segments.iter().any(|current_segment| Arc::ptr_eq(current_segment, segment))
+        };
         match error {
-            CompactionError::Storage(_) if !segments_read.iter().all(is_there) => {
+            CompactionError::Storage(_) if !segments_read.iter().all(is_in_log) => {
                 CompactionError::Changed
             }
             error => error,
@@ -272,108 +284,118 @@ impl Log {
     }
 
     fn is_free_of_transactions(&self, segments: &[Arc<Segment>]) -> bool {
-        let free = Offset(self.compaction.free_of_transactions.load(Ordering::Acquire));
-        segments.last().is_none_or(|last| free >= last.extent().next)
+        let transaction_free_end =
+            Offset(self.compaction.transaction_free_end.load(Ordering::Acquire));
+        segments.last().is_none_or(|last| transaction_free_end >= last.extent().next)
     }
 
-    /// Finds the aborted transactions in `segments`, whose markers may be in the later segments `rest`. Remembers up to which offset
-    /// the log has no transactional batches, so that the next scan starts there.
+    /// Finds the aborted transactions in `segments`. Their markers may be in `later_segments`, and count only below the offset `limit`. Remembers up to which offset the log has no transactional batches, so that the next scan starts there.
     fn scan_transactions(
         &self,
         segments: &[Arc<Segment>],
-        rest: &[Arc<Segment>],
+        later_segments: &[Arc<Segment>],
         limit: Offset,
     ) -> Result<TransactionScan, LogError> {
-        let free = &self.compaction.free_of_transactions;
-        let mut free_below = Offset(free.load(Ordering::Acquire)).max(self.log_start());
-        let scanned = TransactionScan::scan(self, segments, rest, limit, &mut free_below)?;
-        free.store(free_below.0, Ordering::Release);
-        Ok(scanned)
+        let cached_end = &self.compaction.transaction_free_end;
+        let mut transaction_free_end =
+            Offset(cached_end.load(Ordering::Acquire)).max(self.log_start());
+        let scan = TransactionScan::scan(
+            self,
+            segments,
+            later_segments,
+            limit,
+            &mut transaction_free_end,
+        )?;
+        cached_end.store(transaction_free_end.0, Ordering::Release);
+        Ok(scan)
     }
 
-    /// Adds the keys of the dirty part to the map, batch by batch, until the map is full.
-    fn fill_map(
+    /// Builds the map from each record key in the dirty part of the log to its last offset, batch by batch, until the map is full. Skips control batches and the records of aborted transactions.
+    fn build_key_map(
         &self,
         segments: &[Arc<Segment>],
-        plan: &Cleanable,
+        cleanable: &Cleanable,
         config: &CompactionConfig,
-        aborted: &[Entry],
-        meter: &mut Meter<'_>,
+        aborted: &[TxnIndexEntry],
+        meter: &mut IoMeter<'_>,
     ) -> Result<KeyMap, CompactionError> {
         let disk = &*self.env.disk;
-        let warm = Mutex::new(SegmentCache::default());
-        let secret = Secret::of(self.env.random.id());
-        let size = MapSize { bytes_max: config.map_bytes_max, load_factor: config.load_factor };
-        let from = plan.first_dirty;
-        let mut map = KeyMap::new(size, secret, from, plan.first_uncleanable);
-        let mut transactions = Transactions::from(aborted, from);
-        let mut looked_up = Vec::with_capacity(LOOKED_UP_TOGETHER);
+        let cache = Mutex::new(SegmentCache::default());
+        let secret = HashSecret::of(self.env.random.id());
+        let size =
+            KeyMapLimits { bytes_max: config.map_bytes_max, load_factor: config.load_factor };
+        let first_dirty = cleanable.first_dirty;
+        let mut map = KeyMap::new(size, secret, first_dirty, cleanable.first_uncleanable);
+        let mut transactions = TransactionTracker::from(aborted, first_dirty);
+        let mut hashed_keys = Vec::with_capacity(LOOKUP_GROUP_SIZE);
         let decompressed_bytes_max = self.config.load().decompressed_bytes_max;
 
-        for segment in segments.iter().filter(|segment| segment.extent().next > from) {
+        for segment in segments.iter().filter(|segment| segment.extent().next > first_dirty) {
             let path = segment.path();
-            let extent = segment.extent();
-            let file = segment.file(disk, &warm)?;
-            let start = if segment.base < from {
-                self.find(segment, &*file, extent, from, Wait::ForDisk)?
+            let segment_end = segment.extent();
+            let file = segment.file(disk, &cache)?;
+            let start_position = if segment.base < first_dirty {
+                self.find_batch(segment, &*file, segment_end, first_dirty, Wait::ForDisk)?
                     .map(|(position, _)| position)
             } else {
                 Some(0)
             };
 
-            let Some(start) = start else { continue };
+            let Some(start_position) = start_position else { continue };
             let mut previous_end = segment.base;
-            let mut walk = segment.batches(&*file, start, extent.size);
+            let mut walk = segment.batches(&*file, start_position, segment_end.size);
             while let Some((position, batch)) =
                 walk.next().map_err(|error| error.in_file(&path, map.end()))?
             {
                 let header = batch.header;
-                meter.read(header.size_in_bytes())?;
+                meter.count_read(header.size_in_bytes())?;
                 check_base_offset(segment, &header, position, previous_end)?;
                 previous_end = header.next_offset();
 
-                let without_keys = if header.attributes.is_control() {
+                let is_skipped = if header.attributes.is_control() {
                     transactions.control(&batch);
                     true
                 } else {
+                    // True for a batch of an aborted transaction.
                     transactions.data(&header)
                 };
 
-                let count = usize::try_from(header.record_count).unwrap_or(0);
-                if without_keys || count == 0 {
+                let record_count = usize::try_from(header.record_count).unwrap_or(0);
+                if is_skipped || record_count == 0 {
                     map.entered(header.next_offset());
                     continue;
                 }
-                if !map.make_room(count, header.last_offset()) {
+                let fits = map.make_room(record_count, header.last_offset());
+                if !fits {
                     return Ok(map);
                 }
 
-                let damaged = |what: String| LogError::Damaged {
+                let damage_error = |what: String| LogError::Damaged {
                     path: path.clone(),
                     position: u64::from(position),
                     offset: header.base_offset,
                     what,
                 };
 
-                let section = Section::of(&batch, decompressed_bytes_max)
-                    .map_err(|error| damaged(codec_text(&error)))?;
+                let section = UncompressedRecords::of(&batch, decompressed_bytes_max)
+                    .map_err(|error| damage_error(codec_error_message(&error)))?;
                 let mut records = batch.records(&section).peekable();
                 while records.peek().is_some() {
-                    looked_up.clear();
-                    for record in records.by_ref().take(LOOKED_UP_TOGETHER) {
-                        let record = record.map_err(|error| damaged(error.to_string()))?;
+                    hashed_keys.clear();
+                    for record in records.by_ref().take(LOOKUP_GROUP_SIZE) {
+                        let record = record.map_err(|error| damage_error(error.to_string()))?;
                         let offset = header.base_offset.plus(i64::from(record.offset_delta));
-                        let key = if offset >= from { record.key } else { None };
-                        looked_up.extend(key.map(|key| (map.hashed(key), offset)));
+                        let key = if offset >= first_dirty { record.key } else { None };
+                        hashed_keys.extend(key.map(|key| (map.hashed(key), offset)));
                     }
-                    map.fetch(looked_up.iter().map(|(key, _)| *key));
-                    for (key, offset) in &looked_up {
+                    map.fetch(hashed_keys.iter().map(|(key, _)| *key));
+                    for (key, offset) in &hashed_keys {
                         map.put(*key, *offset);
                     }
                 }
                 map.entered(header.next_offset());
             }
-            map.entered(extent.next);
+            map.entered(segment_end.next);
         }
         Ok(map)
     }

@@ -7,6 +7,7 @@ use records::{Codec, TimestampType};
 
 /// How old records are removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:6976006:Cleanup:CleanupPolicy"]
 pub struct Cleanup {
     /// Delete old segments by age and size.
     pub delete: bool,
@@ -32,12 +33,14 @@ pub enum Durability {
     Relaxed,
 }
 
-/// What stays on the disk of a log whose older records are in a bucket.
+/// What stays on the local disk of a log whose older records are in tiered storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tiering {
     /// Replaces [`LogConfig::retention_ms`] for the segments on the local disk.
+    #[deprecated = "RN:pub:8952687:local_ms:local_retention_ms"]
     pub local_ms: Option<u64>,
     /// Replaces [`LogConfig::retention_bytes`] for the segments on the local disk.
+    #[deprecated = "RN:pub:4889722:local_bytes:local_retention_bytes"]
     pub local_bytes: Option<u64>,
     /// Whether new records are uploaded.
     pub is_uploading: bool,
@@ -58,7 +61,7 @@ pub struct LogConfig {
     pub retention_ms: Option<u64>,
     /// The oldest segment is deleted if the remaining ones still hold at least this much.
     pub retention_bytes: Option<u64>,
-    /// Set if old records move to a bucket. Retention then covers both tiers.
+    /// Set if old records move to tiered storage. Retention then covers both tiers.
     pub tiering: Option<Tiering>,
     /// Whether records are deleted, compacted, both or neither.
     pub cleanup: Cleanup,
@@ -120,7 +123,7 @@ pub struct LogConfig {
 const CLOSE_INDEX_BYTES: u32 = if cfg!(test) { 0 } else { 2 << 20 };
 
 impl LogConfig {
-    /// The limits of local retention: the age in milliseconds and the size in bytes. `None` means no limit.
+    /// The limits of retention on the local disk: the age in milliseconds and the size in bytes. `None` means no limit, as for a topic whose cleanup policy lacks `delete`.
     #[must_use]
     pub fn local_retention(&self) -> (Option<u64>, Option<u64>) {
         match self.tiering {

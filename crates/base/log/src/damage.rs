@@ -1,5 +1,6 @@
 //! A damaged range of a log, in offsets and in positions.
 
+use std::ops::Range;
 use std::path::Path;
 
 use records::Offset;
@@ -8,29 +9,35 @@ use crate::names;
 
 /// A damaged range of a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:1451749:Damage:DamagedRange"]
 pub struct Damage {
     /// Base offset of the segment, which determines its file name.
+    #[deprecated = "RN:pub:4615570:segment:segment_base_offset"]
     pub segment: Offset,
     /// The position in the file at which the damage begins.
     pub position: u32,
     /// The position of the next valid batch, or the end of the file.
     pub end_position: u32,
     /// The first offset that cannot be read.
+    #[deprecated = "RN:pub:5519110:first:start_offset"]
     pub first: Offset,
     /// The offset at which reading can continue.
+    #[deprecated = "RN:pub:4564478:end:end_offset"]
     pub end: Offset,
     /// When the damage was found, in milliseconds since 1970.
+    #[deprecated = "RN:pub:6623203:found_ms:detected_at_ms"]
     pub found_ms: i64,
     /// What is wrong.
     pub what: String,
 }
 
-/// A damaged part of a segment, which reads skip.
+/// A damaged part of a segment's file, which reads skip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Hole {
+pub(crate) struct DamagedRegion {
     pub position: u32,
     pub end_position: u32,
-    /// The first offset after the hole.
+    /// The first offset after the damaged part.
+    #[deprecated = "RN:pub:7696295:end:end_offset"]
     pub end: Offset,
 }
 
@@ -46,8 +53,13 @@ impl std::fmt::Display for Damage {
 }
 
 impl Damage {
-    /// Logs an error for the operator. Called once for each range, when it is found.
-    pub(crate) fn report(&self, dir: &Path) {
+    /// The offsets that cannot be read.
+    pub(crate) fn offsets(&self) -> Range<Offset> {
+        self.first..self.end
+    }
+
+    /// Logs an error that tells the operator about this damaged range of the partition in `dir`. Called once for each range, when it is found.
+    pub(crate) fn log_error(&self, dir: &Path) {
         tracing::error!(
             file = %dir.join(names::segment_file(self.segment, names::LOG)).display(),
             position = self.position, end_position = self.end_position,

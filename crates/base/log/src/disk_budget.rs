@@ -13,13 +13,13 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// The unit of `pause` and `pause_max`: a pause as long as the step before it has this value.
-const WHOLE: u64 = 1000;
-/// A slow commit adds this to `pause`. Any other commit subtracts a hundredth of it.
-const GROWTH: u64 = 500;
-/// A commit is slow if it takes longer than `SLOW_TIMES` times a quick commit, plus `SLOW_MORE_NS`.
-const SLOW_TIMES: u64 = 3;
-const SLOW_MORE_NS: u64 = 150_000;
+/// The unit of `pause_ratio` and `pause_ratio_max`: a pause as long as the step before it has this value.
+const RATIO_SCALE: u64 = 1000;
+/// A slow commit adds this to `pause_ratio`. Any other commit subtracts a hundredth of it.
+const PAUSE_RATIO_STEP: u64 = 500;
+/// A commit is slow if it takes longer than `SLOW_COMMIT_FACTOR` times a quick commit, plus `SLOW_COMMIT_MARGIN_NS`.
+const SLOW_COMMIT_FACTOR: u64 = 3;
+const SLOW_COMMIT_MARGIN_NS: u64 = 150_000;
 /// The longest pause after one step.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// With fewer syncs per second than this, a disk counts as idle.
@@ -31,9 +31,10 @@ const LONG_SYNC_MS: u64 = 20;
 #[derive(Debug, Default)]
 pub struct DiskBudget {
     /// The duration of a quick commit: about one commit in nine is faster than this.
-    quick_ns: AtomicU64,
-    pause: AtomicU64,
-    pause_max: AtomicU64,
+    quick_commit_ns: AtomicU64,
+    /// The length of a pause relative to the step of work before it, and its limit.
+    pause_ratio: AtomicU64,
+    pause_ratio_max: AtomicU64,
     /// The appends of the last two seconds. Index 0 counts the even seconds, index 1 the odd ones.
     seconds: [SecondCounters; 2],
 }
@@ -41,97 +42,107 @@ pub struct DiskBudget {
 /// The syncs and bytes of one second.
 #[derive(Debug, Default)]
 struct SecondCounters {
-    number: AtomicU64,
+    second: AtomicU64,
     syncs: AtomicU64,
     bytes: AtomicU64,
 }
 
 impl DiskBudget {
     /// Sets the percentage of the time that background work gets in any case. Until this is called, background work never pauses.
+    #[deprecated = "RN:pub:8563359:set_percent_min:set_min_time_percent"]
     pub fn set_percent_min(&self, percent: u8) {
-        self.pause_max.store(100 * WHOLE / u64::from(percent.clamp(1, 100)) - WHOLE, Relaxed);
+        self.pause_ratio_max
+            .store(100 * RATIO_SCALE / u64::from(percent.clamp(1, 100)) - RATIO_SCALE, Relaxed);
     }
 
-    /// Counts a sync that has made appends durable.
-    pub(crate) fn note_synced(&self, bytes: u64, took: Duration, now: Duration) {
-        let second = self.second(now);
-        second
-            .syncs
-            .fetch_add(1 + u64::try_from(took.as_millis()).unwrap_or(0) / LONG_SYNC_MS, Relaxed);
-        second.bytes.fetch_add(bytes, Relaxed);
+    /// Counts a sync that has made `bytes` of appends durable, to measure how busy producers keep the disk. A long sync counts as several, because an overloaded disk completes only few.
+    pub(crate) fn record_sync(&self, bytes: u64, duration: Duration, now: Duration) {
+        let counters = self.current_counters(now);
+        counters.syncs.fetch_add(
+            1 + u64::try_from(duration.as_millis()).unwrap_or(0) / LONG_SYNC_MS,
+            Relaxed,
+        );
+        counters.bytes.fetch_add(bytes, Relaxed);
     }
 
     /// Counts appends that nobody syncs.
-    pub(crate) fn note_relaxed(&self, bytes: u64, now: Duration) {
-        self.second(now).bytes.fetch_add(bytes, Relaxed);
+    pub(crate) fn record_unsynced_write(&self, bytes: u64, now: Duration) {
+        self.current_counters(now).bytes.fetch_add(bytes, Relaxed);
     }
 
-    /// Returns the counters of the current second. The first call in a new second resets them, and shortens the pauses a little.
-    fn second(&self, now: Duration) -> &SecondCounters {
+    /// Returns the counters of the current second. Two sets alternate between even and odd seconds. The first call in a new second resets its set, and shortens the pauses of background work by a sixteenth.
+    fn current_counters(&self, now: Duration) -> &SecondCounters {
         let [even, odd] = &self.seconds;
-        let second = if now.as_secs().is_multiple_of(2) { even } else { odd };
-        if second.number.swap(now.as_secs(), Relaxed) != now.as_secs() {
-            second.syncs.store(0, Relaxed);
-            second.bytes.store(0, Relaxed);
+        let counters = if now.as_secs().is_multiple_of(2) { even } else { odd };
+        let previous_second = counters.second.swap(now.as_secs(), Relaxed);
+        if previous_second != now.as_secs() {
+            counters.syncs.store(0, Relaxed);
+            counters.bytes.store(0, Relaxed);
             // Large batches bypass the journal, so there may be too few commits to shorten the pauses.
-            self.pause.store(self.pause.load(Relaxed) / 16 * 15, Relaxed);
+            self.pause_ratio.store(self.pause_ratio.load(Relaxed) / 16 * 15, Relaxed);
         }
-        second
+        counters
     }
 
-    /// Updates the estimate of a quick commit with one that took `took`. Lengthens the pauses if it was slow, and shortens them
-    /// otherwise.
-    pub(crate) fn note_commit(&self, took: Duration) {
-        let took = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
-        let quick = match self.quick_ns.load(Relaxed) {
-            0 => took,
+    /// Adapts the throttling of background work to one commit (write and sync) of the write-ahead journal. Updates the estimate of how long an undisturbed commit takes. Lengthens the pauses of background work if this commit was much slower, and shortens them a little otherwise.
+    pub(crate) fn record_commit(&self, duration: Duration) {
+        let duration_ns = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
+        let quick_ns = match self.quick_commit_ns.load(Relaxed) {
+            0 => duration_ns,
             // The estimate rises more slowly than it falls, so that background work which delays most commits does not make them count
             // as quick.
-            quick if took > quick => quick + quick / 1024 + 1,
-            quick => quick - quick / 128,
+            quick_ns if duration_ns > quick_ns => quick_ns + quick_ns / 1024 + 1,
+            quick_ns => quick_ns - quick_ns / 128,
         };
 
-        self.quick_ns.store(quick, Relaxed);
-        let pause = self.pause.load(Relaxed);
-        let pause = if took.saturating_sub(SLOW_MORE_NS) / SLOW_TIMES > quick {
-            pause + GROWTH
-        } else {
-            pause.saturating_sub(GROWTH / 100)
-        };
-        self.pause.store(pause.min(self.pause_max.load(Relaxed)), Relaxed);
+        self.quick_commit_ns.store(quick_ns, Relaxed);
+        let pause_ratio = self.pause_ratio.load(Relaxed);
+        let pause_ratio =
+            if duration_ns.saturating_sub(SLOW_COMMIT_MARGIN_NS) / SLOW_COMMIT_FACTOR > quick_ns {
+                pause_ratio + PAUSE_RATIO_STEP
+            } else {
+                pause_ratio.saturating_sub(PAUSE_RATIO_STEP / 100)
+            };
+        self.pause_ratio.store(pause_ratio.min(self.pause_ratio_max.load(Relaxed)), Relaxed);
     }
 
     /// Whether producers are writing.
     #[must_use]
     pub fn is_busy(&self, now: Duration) -> bool {
-        self.recent(now, |second| &second.syncs) >= BUSY_SYNCS_MIN
+        self.recent_max(now, |second| &second.syncs) >= BUSY_SYNCS_MIN
     }
 
-    /// How long to pause after a step that has read or written `bytes`, and took `worked`.
+    /// How long background work should pause after a step that has read or written `bytes`, and took `work_time`.
     #[must_use]
-    pub fn pause_after(&self, bytes: u64, worked: Duration, now: Duration) -> Duration {
-        let wanted = worked
-            .saturating_mul(u32::try_from(self.pause.load(Relaxed)).unwrap_or(u32::MAX))
+    pub fn pause_after(&self, bytes: u64, work_time: Duration, now: Duration) -> Duration {
+        let desired_pause = work_time
+            .saturating_mul(u32::try_from(self.pause_ratio.load(Relaxed)).unwrap_or(u32::MAX))
             / 1000;
-        wanted.min(self.longest_pause(bytes, worked, now))
+        desired_pause.min(self.longest_pause(bytes, work_time, now))
     }
 
-    /// The longest pause after a step of `bytes` with which the work still runs at twice the rate of the appends. Zero on an idle disk.
-    /// Use it in place of [`DiskBudget::pause_after`] for a step whose main cost comes later, such as an upload.
+    /// The longest pause after a step of background work, which handled `bytes` in `work_time`, with which that work still runs at twice the rate of the producers and so catches up. Zero on an idle disk, or if throttling is off. Use it in place of [`DiskBudget::pause_after`] for a step whose main cost comes later, such as an upload.
     #[must_use]
-    pub fn longest_pause(&self, bytes: u64, worked: Duration, now: Duration) -> Duration {
-        if !self.is_busy(now) || self.pause_max.load(Relaxed) == 0 {
+    pub fn longest_pause(&self, bytes: u64, work_time: Duration, now: Duration) -> Duration {
+        if !self.is_busy(now) || self.pause_ratio_max.load(Relaxed) == 0 {
             return Duration::ZERO;
         }
-        let rate = self.recent(now, |second| &second.bytes).saturating_mul(2).max(1);
-        let keeping_up = Duration::from_micros(bytes.saturating_mul(1_000_000) / rate);
-        keeping_up.saturating_sub(worked).min(PAUSE_MAX)
+        let min_bytes_per_second =
+            self.recent_max(now, |second| &second.bytes).saturating_mul(2).max(1);
+        let step_time_max =
+            Duration::from_micros(bytes.saturating_mul(1_000_000) / min_bytes_per_second);
+        step_time_max.saturating_sub(work_time).min(PAUSE_MAX)
     }
 
-    /// The higher value of the counter that `count` selects, in this second and the one before.
-    fn recent(&self, now: Duration, count: fn(&SecondCounters) -> &AtomicU64) -> u64 {
-        let is_recent = |second: &&SecondCounters| second.number.load(Relaxed) + 1 >= now.as_secs();
-        self.seconds.iter().filter(is_recent).map(|it| count(it).load(Relaxed)).max().unwrap_or(0)
+    /// The higher value of the counter that `counter` selects, in this second and the one before.
+    fn recent_max(&self, now: Duration, counter: fn(&SecondCounters) -> &AtomicU64) -> u64 {
+        let is_recent = |second: &&SecondCounters| second.second.load(Relaxed) + 1 >= now.as_secs();
+        self.seconds
+            .iter()
+            .filter(is_recent)
+            .map(|second| counter(second).load(Relaxed))
+            .max()
+            .unwrap_or(0)
     }
 }
 
@@ -145,8 +156,8 @@ mod tests {
     /// A second with 1,000 commits of `bytes`, of which every `nth` is slow.
     fn commit(budget: &DiskBudget, nth: u64, bytes: u64) {
         for number in 1..=1000 {
-            budget.note_synced(bytes, Duration::ZERO, NOW);
-            budget.note_commit(Duration::from_micros(if number % nth == 0 { 5000 } else { 200 }));
+            budget.record_sync(bytes, Duration::ZERO, NOW);
+            budget.record_commit(Duration::from_micros(if number % nth == 0 { 5000 } else { 200 }));
         }
     }
 
@@ -170,9 +181,9 @@ mod tests {
     #[test]
     fn a_disk_with_few_long_syncs_is_busy() {
         let budget = limited(10);
-        budget.note_synced(100, Duration::from_millis(1), NOW);
+        budget.record_sync(100, Duration::from_millis(1), NOW);
         assert!(!budget.is_busy(NOW));
-        budget.note_synced(100, Duration::from_millis(300), NOW);
+        budget.record_sync(100, Duration::from_millis(300), NOW);
         assert!(budget.is_busy(NOW));
     }
 
@@ -184,7 +195,7 @@ mod tests {
         });
         bench.append_times(35, &"a".repeat(100_000));
         let now = bench.sim.env().clock.monotonic();
-        assert_eq!(bench.dir.budget().recent(now, |second| &second.bytes), 3 << 20);
+        assert_eq!(bench.dir.budget().recent_max(now, |second| &second.bytes), 3 << 20);
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Reads the files of a log directory offline and shows what is in them and where they are damaged.
 //!
-//! [`open`] chooses the format by the file name and returns an iterator of [`Entry`]. Damage is an
+//! [`open`] chooses the format by the file name and returns an iterator of [`TxnIndexEntry`]. Damage is an
 //! entry with a position. If it is impossible to continue after damage, the iterator ends. This
 //! module writes nothing and takes no lock, so a file of a running node may end in the middle of a
 //! batch.
@@ -20,17 +20,17 @@ use crate::checkpoint;
 use crate::epochs::Epochs;
 use crate::index::{self, OFFSET_ENTRY_LEN, TIME_ENTRY_LEN};
 use crate::journal::chain;
-use crate::keys::file::{Head, Table};
+use crate::keys::file::{RunHeader, RunTable};
 use crate::names;
 use crate::names::CATALOGUE;
 use crate::producers::{ProducedBatch, ProducerEntry, Producers};
 use crate::quarantine::Quarantine;
-use crate::transactions::aborted::{AbortedTransaction, IndexFile};
+use crate::transactions::aborted::{AbortedTransaction, TxnIndexFile};
 use crate::walk::{HeaderWalk, WalkError};
 
 /// Largest index file, snapshot or checkpoint that is read, in bytes. These files are read as a
 /// whole.
-const WHOLE_FILE_MAX: u64 = 256 << 20;
+const SMALL_FILE_BYTES_MAX: u64 = 256 << 20;
 
 /// Why a file cannot be dumped.
 #[derive(Debug, Error)]
@@ -76,6 +76,7 @@ pub struct SnapshotEntry {
 
 /// An entry of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:3210990:Entry:DumpEntry"]
 pub enum Entry {
     /// A batch of a `.log` file.
     Batch(BatchEntry),
@@ -169,13 +170,13 @@ impl fmt::Display for Entry {
 impl fmt::Display for BatchEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let BatchEntry { position, header, crc_is_valid } = self;
-        let stamped = match header.attributes.timestamp_type() {
+        let timestamp_type = match header.attributes.timestamp_type() {
             TimestampType::CreateTime => "CreateTime",
             TimestampType::LogAppendTime => "LogAppendTime",
         };
         write!(
             f,
-            "baseOffset: {} lastOffset: {} count: {} position: {position} size: {} {stamped}: {} \
+            "baseOffset: {} lastOffset: {} count: {} position: {position} size: {} {timestamp_type}: {} \
              compression: {} leaderEpoch: {}",
             header.base_offset,
             header.last_offset(),
@@ -203,8 +204,8 @@ impl fmt::Display for BatchEntry {
             f.write_str(" control")?;
         }
 
-        let valid = if *crc_is_valid { "valid" } else { "DAMAGED" };
-        write!(f, " crc: {:08x} {valid}", header.crc)
+        let crc_status = if *crc_is_valid { "valid" } else { "DAMAGED" };
+        write!(f, " crc: {:08x} {crc_status}", header.crc)
     }
 }
 
@@ -239,12 +240,12 @@ impl fmt::Display for SnapshotEntry {
 
 /// The entries of a file, in order.
 #[derive(Debug)]
-pub struct Dump(Source);
+pub struct Dump(DumpSource);
 
 #[derive(Debug)]
-enum Source {
+enum DumpSource {
     Segment(SegmentDump),
-    Read(std::vec::IntoIter<Entry>),
+    Loaded(std::vec::IntoIter<Entry>),
 }
 
 impl Iterator for Dump {
@@ -252,48 +253,53 @@ impl Iterator for Dump {
 
     fn next(&mut self) -> Option<Entry> {
         match &mut self.0 {
-            Source::Segment(segment) => segment.next(),
-            Source::Read(entries) => entries.next(),
+            DumpSource::Segment(segment) => segment.next_entry(),
+            DumpSource::Loaded(entries) => entries.next(),
         }
     }
 }
 
-/// Opens a file of a log directory.
+/// Opens any file of a log directory to list its entries, like Kafka's `DumpLogSegments`. The file name selects the format. A segment is read batch by batch, and all other files at once.
 pub fn open(disk: &dyn Disk, path: &Path) -> Result<Dump, DumpError> {
     let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
     let name = name.strip_suffix(names::DELETED).unwrap_or(&name);
-    let failed = |source| DumpError::Io { path: path.to_owned(), source };
-    // The copy of a segment's torn end has the format of a segment.
-    if let Some((base, kind)) = names::parse_segment_file(name)
-        && (kind == names::LOG || kind.ends_with(names::TORN))
+    let to_error = |source| DumpError::Io { path: path.to_owned(), source };
+    // A `.torn` file, which has the bytes that recovery cut off a segment, has the format of a segment.
+    if let Some((base_offset, extension)) = names::parse_segment_file(name)
+        && (extension == names::LOG || extension.ends_with(names::TORN))
     {
-        let file = disk.open(path, OpenMode::Read).map_err(failed)?;
-        let len = file.len().map_err(failed)?;
-        return Ok(Dump(Source::Segment(SegmentDump { file, len, position: 0, next: base })));
+        let file = disk.open(path, OpenMode::Read).map_err(to_error)?;
+        let len = file.len().map_err(to_error)?;
+        return Ok(Dump(DumpSource::Segment(SegmentDump {
+            file,
+            len,
+            position: 0,
+            next_offset: base_offset,
+        })));
     }
 
-    let read = || disk.read(path, WHOLE_FILE_MAX).map_err(failed);
+    let read = || disk.read(path, SMALL_FILE_BYTES_MAX).map_err(to_error);
     let entries = match names::parse_segment_file(name) {
-        Some((base, names::INDEX)) => offsets(base, &read()?),
-        Some((base, names::TIME_INDEX)) => times(base, &read()?),
-        Some((_, names::TXN_INDEX)) => aborted(&read()?),
-        Some((_, names::SNAPSHOT)) => snapshot(&read()?),
+        Some((base_offset, names::INDEX)) => dump_offset_index(base_offset, &read()?),
+        Some((base_offset, names::TIME_INDEX)) => dump_time_index(base_offset, &read()?),
+        Some((_, names::TXN_INDEX)) => dump_txn_index(&read()?),
+        Some((_, names::SNAPSHOT)) => dump_producer_snapshot(&read()?),
         Some(_) | None => match name {
-            names::EPOCHS => epochs(&read()?),
+            names::EPOCHS => dump_leader_epochs(&read()?),
             "recovery-point-offset-checkpoint"
             | "log-start-offset-checkpoint"
-            | "replication-offset-checkpoint" => partitions(&read()?),
-            names::PARTITION_METADATA | "meta.properties" => lines(&read()?),
-            CATALOGUE => catalogue_lines(&read()?),
-            names::QUARANTINE => quarantined_ranges(&read()?),
+            | "replication-offset-checkpoint" => dump_offset_checkpoint(&read()?),
+            names::PARTITION_METADATA | "meta.properties" => dump_text(&read()?),
+            CATALOGUE => dump_catalogue(&read()?),
+            names::QUARANTINE => dump_quarantine(&read()?),
             name if name.ends_with(names::KEYS) => {
-                run_of_keys(&*disk.open(path, OpenMode::Read).map_err(failed)?)
+                dump_key_index(&*disk.open(path, OpenMode::Read).map_err(to_error)?)
             }
-            name if name.ends_with(names::JOURNAL) => journal_entries(disk, path)?,
+            name if name.ends_with(names::JOURNAL) => dump_journal_file(disk, path)?,
             _ => return Err(DumpError::UnknownKind { path: path.to_owned() }),
         },
     };
-    Ok(Dump(Source::Read(entries.into_iter())))
+    Ok(Dump(DumpSource::Loaded(entries.into_iter())))
 }
 
 #[derive(Debug)]
@@ -301,24 +307,26 @@ struct SegmentDump {
     file: Arc<dyn File>,
     len: u64,
     position: u64,
-    next: Offset,
+    next_offset: Offset,
 }
 
 impl SegmentDump {
-    /// Reads the next batch and verifies its checksum. After an unreadable header, returns the damage and then ends.
-    fn next(&mut self) -> Option<Entry> {
+    /// Reads the next batch of the segment and verifies its checksum. Returns `None` at the end of the file. After an unreadable header, returns the damage and then ends.
+    fn next_entry(&mut self) -> Option<Entry> {
         if self.position >= self.len {
             return None;
         }
 
         let position = self.position;
         let damage = |what: String| Some(Entry::Damage { position, what });
-        let (Ok(from), Ok(limit)) = (u32::try_from(self.position), u32::try_from(self.len)) else {
+        let (Ok(start_position), Ok(end_position)) =
+            (u32::try_from(self.position), u32::try_from(self.len))
+        else {
             self.position = self.len;
             return damage("a segment holds at most 2 GiB".to_owned());
         };
 
-        let header = match HeaderWalk::new(&*self.file, from, limit).next() {
+        let header = match HeaderWalk::new(&*self.file, start_position, end_position).next() {
             Ok(Some((_, header))) => header,
             Ok(None) => return None,
             Err(error) => {
@@ -333,10 +341,10 @@ impl SegmentDump {
 
         let size = header.size_in_bytes();
         self.position += u64::try_from(size).unwrap_or(u64::MAX);
-        let expected = std::mem::replace(&mut self.next, header.next_offset());
-        if header.base_offset < expected {
+        let expected_offset = std::mem::replace(&mut self.next_offset, header.next_offset());
+        if header.base_offset < expected_offset {
             return damage(format!(
-                "offset {} where {expected} or more was due",
+                "offset {} where {expected_offset} or more was due",
                 header.base_offset
             ));
         }
@@ -352,72 +360,75 @@ impl SegmentDump {
     }
 }
 
-/// Returns the length of all complete entries. Reports any bytes left over at the end as damage.
+/// Returns how many of `bytes` belong to complete index entries of `entry_len` bytes. Adds any bytes left over at the end to `entries` as damage.
 fn complete_len(bytes: &[u8], entry_len: usize, entries: &mut Vec<Entry>) -> usize {
-    let whole = bytes.len() - bytes.len() % entry_len;
-    if whole != bytes.len() {
+    let complete_bytes = bytes.len() - bytes.len() % entry_len;
+    if complete_bytes != bytes.len() {
         entries.push(Entry::Damage {
-            position: position(whole),
-            what: format!("{} bytes are not a whole entry", bytes.len() - whole),
+            position: to_position(complete_bytes),
+            what: format!("{} bytes are not a whole entry", bytes.len() - complete_bytes),
         });
     }
-    whole
+    complete_bytes
 }
 
-fn position(at: usize) -> u64 {
-    u64::try_from(at).unwrap_or(u64::MAX)
+fn to_position(index: usize) -> u64 {
+    u64::try_from(index).unwrap_or(u64::MAX)
 }
 
 /// Lists the entries of an `.index` file, and reports those that do not increase as damage.
-fn offsets(base: Offset, bytes: &[u8]) -> Vec<Entry> {
-    let mut tail = Vec::new();
-    let whole = complete_len(bytes, OFFSET_ENTRY_LEN, &mut tail);
+fn dump_offset_index(base_offset: Offset, bytes: &[u8]) -> Vec<Entry> {
+    let mut trailing_damage = Vec::new();
+    let complete_bytes = complete_len(bytes, OFFSET_ENTRY_LEN, &mut trailing_damage);
     let mut entries = Vec::new();
-    let mut last: Option<index::OffsetEntry> = None;
-    let found = index::offset_entries(bytes.get(..whole).unwrap_or_default());
+    let mut previous: Option<index::OffsetEntry> = None;
+    let index_entries = index::offset_entries(bytes.get(..complete_bytes).unwrap_or_default());
 
-    for (number, entry) in found.into_iter().flatten().enumerate() {
-        let increases = last
-            .is_none_or(|last| entry.relative > last.relative && entry.position > last.position);
-        let offset = base.plus(i64::from(entry.relative));
+    for (entry_index, entry) in index_entries.into_iter().flatten().enumerate() {
+        let increases = previous.is_none_or(|previous| {
+            entry.relative > previous.relative && entry.position > previous.position
+        });
+        let offset = base_offset.plus(i64::from(entry.relative));
         entries.push(Entry::Offset { offset, position: entry.position });
         if !increases {
-            let position = position(number * OFFSET_ENTRY_LEN);
+            let position = to_position(entry_index * OFFSET_ENTRY_LEN);
             entries.push(Entry::Damage { position, what: "the entries go back".to_owned() });
         }
-        last = Some(entry);
+        previous = Some(entry);
     }
 
-    entries.append(&mut tail);
+    entries.append(&mut trailing_damage);
     entries
 }
 
 /// Lists the entries of a `.timeindex` file, and reports those that do not increase as damage.
-fn times(base: Offset, bytes: &[u8]) -> Vec<Entry> {
-    let mut tail = Vec::new();
-    let whole = complete_len(bytes, TIME_ENTRY_LEN, &mut tail);
+fn dump_time_index(base_offset: Offset, bytes: &[u8]) -> Vec<Entry> {
+    let mut trailing_damage = Vec::new();
+    let complete_bytes = complete_len(bytes, TIME_ENTRY_LEN, &mut trailing_damage);
     let mut entries = Vec::new();
-    let mut last: Option<index::TimeEntry> = None;
-    let found = index::time_entries(bytes.get(..whole).unwrap_or_default());
+    let mut previous: Option<index::TimeEntry> = None;
+    let index_entries = index::time_entries(bytes.get(..complete_bytes).unwrap_or_default());
 
-    for (number, entry) in found.into_iter().flatten().enumerate() {
-        let increases = last
-            .is_none_or(|last| entry.timestamp > last.timestamp && entry.relative >= last.relative);
-        let offset = base.plus(i64::from(entry.relative));
+    for (entry_index, entry) in index_entries.into_iter().flatten().enumerate() {
+        let increases = previous.is_none_or(|previous| {
+            entry.timestamp > previous.timestamp && entry.relative >= previous.relative
+        });
+        let offset = base_offset.plus(i64::from(entry.relative));
         entries.push(Entry::Time { timestamp: entry.timestamp, offset });
         if !increases {
-            let position = position(number * TIME_ENTRY_LEN);
+            let position = to_position(entry_index * TIME_ENTRY_LEN);
             entries.push(Entry::Damage { position, what: "the entries go back".to_owned() });
         }
-        last = Some(entry);
+        previous = Some(entry);
     }
 
-    entries.append(&mut tail);
+    entries.append(&mut trailing_damage);
     entries
 }
 
-fn aborted(bytes: &[u8]) -> Vec<Entry> {
-    match IndexFile::decode(bytes) {
+/// Lists the aborted transactions in a `.txnindex` file, or one entry of damage if it cannot be decoded.
+fn dump_txn_index(bytes: &[u8]) -> Vec<Entry> {
+    match TxnIndexFile::decode(bytes) {
         Ok(file) => {
             file.entries.into_iter().map(|entry| Entry::Aborted(entry.transaction)).collect()
         }
@@ -425,21 +436,23 @@ fn aborted(bytes: &[u8]) -> Vec<Entry> {
     }
 }
 
-fn snapshot(bytes: &[u8]) -> Vec<Entry> {
+/// Lists the producers in a `.snapshot` file, or one entry of damage if it cannot be decoded.
+fn dump_producer_snapshot(bytes: &[u8]) -> Vec<Entry> {
+    // The time only matters for the expiry of producers.
     match Producers::decode(bytes, 0) {
         Ok(producers) => {
-            let entry = |producer: ProducerEntry| {
+            let to_entry = |producer: ProducerEntry| {
                 let batches = producers.batches_of(producer.producer_id).collect();
                 Entry::Producer(SnapshotEntry { producer, batches })
             };
-            producers.entries().into_iter().map(entry).collect()
+            producers.entries().into_iter().map(to_entry).collect()
         }
         Err(error) => vec![Entry::Damage { position: 0, what: error.to_string() }],
     }
 }
 
 /// Lists the entries of a leader epoch file, or one entry of damage if it cannot be decoded.
-fn epochs(bytes: &[u8]) -> Vec<Entry> {
+fn dump_leader_epochs(bytes: &[u8]) -> Vec<Entry> {
     match Epochs::decode(bytes) {
         Some(epochs) => epochs
             .entries()
@@ -454,39 +467,39 @@ fn epochs(bytes: &[u8]) -> Vec<Entry> {
 }
 
 /// Lists the lines of a checkpoint file with one offset per partition. Reports an invalid line or a wrong checksum as damage.
-fn partitions(bytes: &[u8]) -> Vec<Entry> {
+fn dump_offset_checkpoint(bytes: &[u8]) -> Vec<Entry> {
     match checkpoint::decode(bytes) {
         Ok(mut entries) => {
             let what = "its checksum does not match its content".to_owned();
-            let is_wrong = checkpoint::take_checksum(&mut entries) == Some(false);
+            let has_wrong_checksum = checkpoint::take_checksum(&mut entries) == Some(false);
             entries
                 .into_iter()
                 .map(|((topic, partition), offset)| Entry::Partition { topic, partition, offset })
-                .chain(is_wrong.then_some(Entry::Damage { position: 0, what }))
+                .chain(has_wrong_checksum.then_some(Entry::Damage { position: 0, what }))
                 .collect()
         }
-        Err(line) => {
-            let before = String::from_utf8_lossy(bytes)
+        Err(line_number) => {
+            let line_start = String::from_utf8_lossy(bytes)
                 .split_inclusive('\n')
-                .take(line.saturating_sub(1))
+                .take(line_number.saturating_sub(1))
                 .map(str::len)
                 .sum::<usize>();
-            let what = format!("line {line} is not what was written");
-            vec![Entry::Damage { position: position(before), what }]
+            let what = format!("line {line_number} is not what was written");
+            vec![Entry::Damage { position: to_position(line_start), what }]
         }
     }
 }
 
-/// Lists the entries of a journal file, each followed by its records, and the damage between them.
-fn journal_entries(disk: &dyn Disk, path: &Path) -> Result<Vec<Entry>, DumpError> {
-    let failed = |source| DumpError::Io { path: path.to_owned(), source };
-    let file = disk.open(path, OpenMode::Read).map_err(failed)?;
-    let described = chain::describe(path, file).map_err(|error| failed(io::Error::other(error)))?;
+/// Lists the entries of a file of the write-ahead journal, each followed by its records, and the damage between them.
+fn dump_journal_file(disk: &dyn Disk, path: &Path) -> Result<Vec<Entry>, DumpError> {
+    let to_error = |source| DumpError::Io { path: path.to_owned(), source };
+    let file = disk.open(path, OpenMode::Read).map_err(to_error)?;
+    let items = chain::describe(path, file).map_err(|error| to_error(io::Error::other(error)))?;
     let mut entries = Vec::new();
-    for (position, described) in described {
-        match described {
-            chain::JournalItem::Entry(head, records) => {
-                entries.push(Entry::Line(format!("{head} position: {position}")));
+    for (position, item) in items {
+        match item {
+            chain::JournalItem::Entry(header, records) => {
+                entries.push(Entry::Line(format!("{header} position: {position}")));
                 entries
                     .extend(records.into_iter().map(|record| Entry::Line(format!("  {record}"))));
             }
@@ -496,8 +509,8 @@ fn journal_entries(disk: &dyn Disk, path: &Path) -> Result<Vec<Entry>, DumpError
     Ok(entries)
 }
 
-/// Reports each quarantined range as damage, because that part of the log is damaged.
-fn quarantined_ranges(bytes: &[u8]) -> Vec<Entry> {
+/// Lists the ranges in a partition's `quarantine` file, which names the damaged records that are no longer served. Each is reported as damage.
+fn dump_quarantine(bytes: &[u8]) -> Vec<Entry> {
     let Some(quarantine) = Quarantine::decode(bytes) else {
         return vec![Entry::Damage { position: 0, what: "not what was written".to_owned() }];
     };
@@ -507,10 +520,10 @@ fn quarantined_ranges(bytes: &[u8]) -> Vec<Entry> {
         .collect()
 }
 
-/// Verifies a whole file of the key index, and returns a one-line summary. The hashes in it would tell a person nothing.
-fn run_of_keys(file: &dyn File) -> Vec<Entry> {
-    match Table::read(file).and_then(|table| table.entries(file).map(|_| table.head)) {
-        Ok(Head { offsets, entries, .. }) => vec![Entry::Line(format!(
+/// Verifies a whole file of the key index, which maps hashes of record keys to offsets, and returns a one-line summary. The hashes in it would tell a person nothing.
+fn dump_key_index(file: &dyn File) -> Vec<Entry> {
+    match RunTable::read(file).and_then(|table| table.entries(file).map(|_| table.head)) {
+        Ok(RunHeader { offsets, entries, .. }) => vec![Entry::Line(format!(
             "{entries} keys of the records from offset {} to before {}",
             offsets.start, offsets.end
         ))],
@@ -518,14 +531,14 @@ fn run_of_keys(file: &dyn File) -> Vec<Entry> {
     }
 }
 
-fn catalogue_lines(bytes: &[u8]) -> Vec<Entry> {
+fn dump_catalogue(bytes: &[u8]) -> Vec<Entry> {
     match Catalogue::decode(bytes) {
-        Ok(known) => catalogue::describe(&known).map(Entry::Line).collect(),
+        Ok(catalogue) => catalogue::describe(&catalogue).map(Entry::Line).collect(),
         Err(what) => vec![Entry::Damage { position: 0, what: what.to_owned() }],
     }
 }
 
-fn lines(bytes: &[u8]) -> Vec<Entry> {
+fn dump_text(bytes: &[u8]) -> Vec<Entry> {
     String::from_utf8_lossy(bytes).lines().map(|line| Entry::Line(line.to_owned())).collect()
 }
 

@@ -13,48 +13,51 @@ use parking_lot::{RwLock, RwLockReadGuard};
 use records::{LeaderEpoch, Offset};
 
 /// The epochs of a log in the catalogue. Shared, because a checkpoint copies all of them.
-pub(crate) type ListedEpochs = Arc<[(LeaderEpoch, Offset)]>;
+pub(crate) type StoredEpochs = Arc<[(LeaderEpoch, Offset)]>;
 
-/// The epochs of one log.
+/// The leader epochs of one log, each with its start offset.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[deprecated = "RN:pub:4341244:Epochs:LeaderEpochCache"]
 pub struct Epochs {
     entries: Vec<(LeaderEpoch, Offset)>,
 }
 
 impl Epochs {
     /// The epochs that start before `end`, for the catalogue.
-    pub(crate) fn listed(&self, end: Offset) -> ListedEpochs {
+    pub(crate) fn to_stored(&self, end: Offset) -> StoredEpochs {
         self.entries.iter().copied().take_while(|(_, start)| *start < end).collect()
     }
 
     /// Converts the list in the catalogue. Returns `None` if epochs or offsets do not increase.
-    pub(crate) fn of_list(entries: &[(LeaderEpoch, Offset)]) -> Option<Epochs> {
+    pub(crate) fn from_stored(entries: &[(LeaderEpoch, Offset)]) -> Option<Epochs> {
         let mut epochs = Epochs::default();
-        entries.iter().all(|&(epoch, start)| epochs.push(epoch, start)).then_some(epochs)
+        entries.iter().all(|&(epoch, start)| epochs.try_push(epoch, start)).then_some(epochs)
     }
 
     /// Removes the epochs that start at or after `end`.
-    pub(crate) fn cut(mut self, end: Offset) -> Epochs {
+    pub(crate) fn truncated_from_end(mut self, end: Offset) -> Epochs {
         self.truncate_from_end(end);
         self
     }
 
     /// Adds the newer epochs from `later`.
-    pub(crate) fn followed_by(mut self, later: &Epochs) -> Epochs {
+    pub(crate) fn extended_with(mut self, later: &Epochs) -> Epochs {
         for (epoch, start) in &later.entries {
             self.assign(*epoch, *start);
         }
         self
     }
 
-    /// Adds an epoch at the end. Returns false if it or its offset is not above the last one.
-    fn push(&mut self, epoch: LeaderEpoch, start: Offset) -> bool {
+    /// Adds an epoch at the end. Returns false, and adds nothing, if the epoch or its start offset is not above the last one.
+    fn try_push(&mut self, epoch: LeaderEpoch, start_offset: Offset) -> bool {
         let last = self.entries.last();
-        let rises = last.is_none_or(|(before, from)| epoch > *before && start > *from);
-        if rises {
-            self.entries.push((epoch, start));
+        let increases = last.is_none_or(|(last_epoch, last_start)| {
+            epoch > *last_epoch && start_offset > *last_start
+        });
+        if increases {
+            self.entries.push((epoch, start_offset));
         }
-        rises
+        increases
     }
 
     /// All epochs with their start offsets.
@@ -64,7 +67,7 @@ impl Epochs {
     }
 
     /// The offsets at which one epoch follows another.
-    pub(crate) fn changes(&self) -> impl Iterator<Item = Offset> {
+    pub(crate) fn change_offsets(&self) -> impl Iterator<Item = Offset> {
         self.entries.iter().skip(1).map(|(_, start)| *start)
     }
 
@@ -96,48 +99,48 @@ impl Epochs {
 
     /// The epoch of the record at `offset`.
     #[must_use]
+    #[deprecated = "RN:pub:9505696:of:epoch_for_offset"]
     pub fn of(&self, offset: Offset) -> Option<LeaderEpoch> {
         let count = self.entries.partition_point(|(_, start)| *start <= offset);
         self.get(count.checked_sub(1)?).map(|(epoch, _)| epoch)
     }
 
-    /// The greatest epoch that is not above `epoch`, and its end offset. Followers use this to find
-    /// the offset where their log diverges from this one.
+    /// The greatest epoch that is not above `epoch`, and its end offset, as in OffsetForLeaderEpoch. Followers use this to find the offset where their log diverges from this one. `None` if `epoch` is newer than all known ones.
     #[must_use]
+    #[deprecated = "RN:pub:1130108:end_of:end_offset_for"]
     pub fn end_of(&self, epoch: LeaderEpoch, log_end: Offset) -> Option<(LeaderEpoch, Offset)> {
         if self.latest()? == epoch {
             return Some((epoch, log_end));
         }
 
-        let above = self.entries.partition_point(|(known, _)| *known <= epoch);
+        let higher_index = self.entries.partition_point(|(entry_epoch, _)| *entry_epoch <= epoch);
         // Nothing is known about an epoch above the newest one.
-        let (_, end) = self.get(above)?;
-        match above.checked_sub(1).and_then(|floor| self.get(floor)) {
-            Some((floor, _)) => Some((floor, end)),
+        let (_, end_offset) = self.get(higher_index)?;
+        match higher_index.checked_sub(1).and_then(|floor_index| self.get(floor_index)) {
+            Some((floor_epoch, _)) => Some((floor_epoch, end_offset)),
             // It is older than all known epochs, so it ended before the first of them.
-            None => Some((epoch, end)),
+            None => Some((epoch, end_offset)),
         }
     }
 
     /// Removes the epochs that start at or after `end`. Returns whether there were any.
     pub fn truncate_from_end(&mut self, end: Offset) -> bool {
-        let before = self.entries.len();
+        let len_before = self.entries.len();
         self.entries.retain(|(_, start)| *start < end);
-        self.entries.len() != before
+        self.entries.len() != len_before
     }
 
-    /// Removes the epochs that ended before `start`. The epoch at `start` then starts there.
-    /// Returns whether anything changed.
+    /// Removes the epochs that ended before the new log start `start`. The epoch at `start` then starts there. Returns whether anything changed.
     pub fn truncate_from_start(&mut self, start: Offset) -> bool {
-        let covered = self.entries.partition_point(|(_, begin)| *begin <= start);
-        let Some(floor) = covered.checked_sub(1) else { return false };
-        self.entries.drain(..floor);
+        let started_count = self.entries.partition_point(|(_, epoch_start)| *epoch_start <= start);
+        let Some(floor_index) = started_count.checked_sub(1) else { return false };
+        self.entries.drain(..floor_index);
         match self.entries.first_mut() {
-            Some((_, begin)) if *begin < start => {
-                *begin = start;
+            Some((_, epoch_start)) if *epoch_start < start => {
+                *epoch_start = start;
                 true
             }
-            _ => floor > 0,
+            _ => floor_index > 0,
         }
     }
 
@@ -145,7 +148,7 @@ impl Epochs {
         self.entries.get(index).copied()
     }
 
-    /// Encodes Kafka's file.
+    /// Formats Kafka's `leader-epoch-checkpoint` file: the version 0, a count, and a line `epoch offset` for each epoch.
     #[must_use]
     pub fn encode(&self) -> String {
         let mut text = format!("0\n{}\n", self.entries.len());
@@ -156,7 +159,7 @@ impl Epochs {
         text
     }
 
-    /// Decodes Kafka's file. Returns `None` if it is invalid.
+    /// Parses Kafka's `leader-epoch-checkpoint` file: the version 0, a count, and a line `epoch offset` for each epoch. Returns `None` if it is malformed or cut off, or if epochs or offsets do not increase.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Epochs> {
         let text = std::str::from_utf8(bytes).ok()?;
@@ -171,7 +174,8 @@ impl Epochs {
             let (epoch, start) = line.split_once(' ')?;
             let epoch = LeaderEpoch(epoch.parse().ok()?);
             let start = Offset(start.parse().ok()?);
-            if !epochs.push(epoch, start) {
+            let increases = epochs.try_push(epoch, start);
+            if !increases {
                 return None;
             }
         }
@@ -185,24 +189,28 @@ impl Epochs {
 /// ever needed. It is stored separately, next to other fields that an append reads, so that no list
 /// has to be read.
 #[derive(Debug)]
-pub(crate) struct OpenEpochs {
+pub(crate) struct SharedEpochCache {
     /// The newest epoch, or -1 if there is none. Changed under the lock of the list.
-    newest: AtomicI32,
-    list: RwLock<Epochs>,
+    latest: AtomicI32,
+    cache: RwLock<Epochs>,
 }
 
-impl OpenEpochs {
-    pub fn new(epochs: Epochs) -> OpenEpochs {
-        OpenEpochs { newest: AtomicI32::new(newest_of(&epochs)), list: RwLock::new(epochs) }
+impl SharedEpochCache {
+    pub fn new(epochs: Epochs) -> SharedEpochCache {
+        SharedEpochCache {
+            latest: AtomicI32::new(latest_or_sentinel(&epochs)),
+            cache: RwLock::new(epochs),
+        }
     }
 
     pub fn read(&self) -> RwLockReadGuard<'_, Epochs> {
-        self.list.read()
+        self.cache.read()
     }
 
+    #[deprecated = "RN:pub:8884791:newest:latest"]
     pub fn newest(&self) -> Option<LeaderEpoch> {
-        let newest = LeaderEpoch(self.newest.load(Ordering::Acquire));
-        (newest >= LeaderEpoch::ZERO).then_some(newest)
+        let latest = LeaderEpoch(self.latest.load(Ordering::Acquire));
+        (latest >= LeaderEpoch::ZERO).then_some(latest)
     }
 
     /// Like [`Epochs::assign`], but fast if the epoch is already the newest, as in almost all
@@ -211,15 +219,16 @@ impl OpenEpochs {
         self.newest() != Some(epoch) && self.change(|epochs| epochs.assign(epoch, start))
     }
 
+    #[deprecated = "RN:pub:1689444:change:update"]
     pub fn change<T>(&self, change: impl FnOnce(&mut Epochs) -> T) -> T {
-        let mut list = self.list.write();
-        let changed = change(&mut list);
-        self.newest.store(newest_of(&list), Ordering::Release);
-        changed
+        let mut cache = self.cache.write();
+        let result = change(&mut cache);
+        self.latest.store(latest_or_sentinel(&cache), Ordering::Release);
+        result
     }
 }
 
-fn newest_of(epochs: &Epochs) -> i32 {
+fn latest_or_sentinel(epochs: &Epochs) -> i32 {
     epochs.latest().map_or(-1, |epoch| epoch.0)
 }
 

@@ -11,16 +11,16 @@ use uuid::Uuid;
 
 use crate::damage::Damage;
 
-/// Refuses writes to a log directory after a failure, because the state of its disk is unknown.
-pub(crate) fn check_fence(fence: &OnceLock<LogError>) -> Result<(), LogError> {
-    match fence.get() {
+/// Fails if an earlier write or sync error has fenced the log directory. It then takes no more writes, because the state of its disk is unknown.
+pub(crate) fn ensure_not_fenced(fatal_error: &OnceLock<LogError>) -> Result<(), LogError> {
+    match fatal_error.get() {
         Some(cause) => Err(LogError::Fenced { cause: Arc::new(cause.clone()) }),
         None => Ok(()),
     }
 }
 
 /// What an operator can do about `EMFILE`.
-fn advice(error: &io::Error) -> &'static str {
+fn open_files_hint(error: &io::Error) -> &'static str {
     match error.raw_os_error() {
         Some(24) => "; raise the limit on open files (ulimit -n, LimitNOFILE)",
         _ => "",
@@ -31,7 +31,7 @@ fn advice(error: &io::Error) -> &'static str {
 #[derive(Clone, Debug, Error)]
 pub enum LogError {
     /// An operating system call failed.
-    #[error("cannot {doing} {path}: {source}{}", advice(source))]
+    #[error("cannot {doing} {path}: {source}{}", open_files_hint(source))]
     Io {
         /// The file or directory.
         path: PathBuf,
@@ -110,18 +110,17 @@ pub enum LogError {
 }
 
 impl LogError {
-    pub(crate) fn io(path: &Path, doing: &'static str, source: io::Error) -> LogError {
-        LogError::Io { path: path.to_owned(), doing, source: Arc::new(source) }
+    pub(crate) fn io(path: &Path, operation: &'static str, source: io::Error) -> LogError {
+        LogError::Io { path: path.to_owned(), doing: operation, source: Arc::new(source) }
     }
 
-    /// An error of a write that can be undone or repeated as a whole. Returns [`LogError::Full`] if
-    /// the disk was full.
-    pub(crate) fn of_write(path: &Path, doing: &'static str, source: io::Error) -> LogError {
+    /// Converts the I/O error of a write that can be undone or repeated as a whole. A full disk becomes [`LogError::Full`], which callers may retry. `operation` is the verb for the message.
+    pub(crate) fn from_write(path: &Path, operation: &'static str, source: io::Error) -> LogError {
         match source.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-                LogError::Full { path: path.to_owned(), doing }
+                LogError::Full { path: path.to_owned(), doing: operation }
             }
-            _ => LogError::io(path, doing, source),
+            _ => LogError::io(path, operation, source),
         }
     }
 
@@ -132,19 +131,20 @@ impl LogError {
     }
 
     /// Whether the process or the system has too many open files, which is not a disk failure.
-    pub(crate) fn is_too_many_open(&self) -> bool {
+    pub(crate) fn is_too_many_open_files(&self) -> bool {
         // `EMFILE` and `ENFILE` have no kind of their own.
         matches!(self, LogError::Io { source, .. } if matches!(source.raw_os_error(), Some(23 | 24)))
     }
 
     /// Whether the error is transient: the operation can succeed once there is disk space or a free file descriptor.
-    pub(crate) fn is_passing(&self) -> bool {
-        self.is_full() || self.is_too_many_open()
+    pub(crate) fn is_transient(&self) -> bool {
+        self.is_full() || self.is_too_many_open_files()
     }
 }
 
-/// Why a record was refused.
+/// Why a record was rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:740592:RecordFault:RejectedRecord"]
 pub struct RecordFault {
     /// Index of the record in its batch, from 0.
     pub index: i32,
@@ -314,6 +314,7 @@ impl AppendError {
 }
 
 impl From<BatchError> for AppendError {
+    /// Classifies a malformed batch. Only a wrong length or checksum counts as corruption, which the producer may retry.
     fn from(error: BatchError) -> AppendError {
         match error {
             BatchError::Truncated { .. }
@@ -354,7 +355,7 @@ pub enum ReadError {
     /// The offset is in a damaged range.
     #[error(
         "offset {from} is in a damaged range of {path}, from {} up to {}: {}; go on from {}",
-        damage.first, damage.end, damage.what, damage.end
+        damage.offsets().start, damage.offsets().end, damage.what, damage.offsets().end
     )]
     Quarantined {
         /// The requested offset.
@@ -378,18 +379,19 @@ impl ReadError {
 }
 
 /// The text of a codec error.
-pub(crate) fn codec_text(error: &CodecError) -> String {
+pub(crate) fn codec_error_message(error: &CodecError) -> String {
     error.to_string()
 }
 
-/// Why a run ended early. Segments that it has already replaced stay replaced.
+/// Why a compaction ended early. Segments that it has already replaced stay replaced.
 #[derive(Clone, Debug, Error)]
 pub enum CompactionError {
-    /// [`Pace::spent`](crate::Pace::spent) returned false.
+    /// [`Pace::spent`](crate::IoThrottle::continue_after) returned false.
     #[error("compaction was stopped")]
     Stopped,
     /// Segments were deleted or truncated during the run.
     #[error("segments were deleted or truncated during the compaction")]
+    #[deprecated = "RN:pub:2310562:Changed:SegmentsChanged"]
     Changed,
     /// The log cannot be read or written.
     #[error(transparent)]

@@ -22,33 +22,37 @@ use records::{BatchHeader, HEADER_LEN, LeaderEpoch, Offset, crc};
 use crate::walk::to_usize;
 
 /// Size of the part of the file that is held in memory.
-const WINDOW: usize = 256 << 10;
+const WINDOW_BYTES: usize = 256 << 10;
 /// Position within a batch at which the part covered by the checksum begins.
-const COVERED_FROM: u32 = 21;
+const CRC_COVERAGE_START: u32 = 21;
 /// Position within a batch at which the length field ends.
-const LENGTH_END: u32 = 12;
+const LENGTH_FIELD_END: u32 = 12;
 /// Position of the format version within a batch.
-const MAGIC_AT: usize = 16;
+const MAGIC_POSITION: usize = 16;
 /// How many candidates the searches in a segment may check. After that, the rest of the segment
 /// counts as damaged. Without a limit, records that look like batches could keep a search busy
 /// forever.
-const TRIES: u32 = 10_000;
+const SEARCH_CANDIDATES_MAX: u32 = 10_000;
 
 /// The segment to check.
 pub(crate) struct SegmentToCheck<'a> {
     pub file: &'a dyn File,
     /// Base offset of the segment.
+    #[deprecated = "RN:pub:4968272:base:base_offset"]
     pub base: Offset,
     /// Size of the segment in bytes.
     pub size: u32,
     /// The offset at which the segment ends.
+    #[deprecated = "RN:pub:6920328:end:end_offset"]
     pub end: Offset,
-    /// Whether the segment must end exactly at `end`. Otherwise it may end before.
+    /// Whether the segment must end exactly at `end_offset`. Otherwise it may end before.
+    #[deprecated = "RN:pub:2012589:is_exact:is_end_exact"]
     pub is_exact: bool,
     /// Offsets have no gaps from here on. Below this offset, a gap is followed by a batch that ends
     /// at or before it.
     pub contiguous_from: Offset,
     /// Returns the leader epoch at an offset, if known.
+    #[deprecated = "RN:pub:8693901:epoch_of:epoch_for_offset"]
     pub epoch_of: &'a dyn Fn(Offset) -> Option<LeaderEpoch>,
 }
 
@@ -57,7 +61,9 @@ pub(crate) struct SegmentToCheck<'a> {
 pub(crate) struct DamagedPart {
     pub position: u32,
     pub end_position: u32,
+    #[deprecated = "RN:pub:8509186:first:start_offset"]
     pub first: Offset,
+    #[deprecated = "RN:pub:5203152:end:end_offset"]
     pub end: Offset,
     pub what: String,
 }
@@ -77,49 +83,53 @@ impl From<io::Error> for ExamineError {
     }
 }
 
-/// Finds all damaged parts of a segment, in order. Calls `spent` with the number of bytes after
-/// each read. If that returns false, the check ends.
-pub(crate) fn examine(
+/// Verifies every batch of a segment, and returns all damaged parts in order. After damage, continues where the damaged batch's length field leads, or else searches byte by byte for the next valid batch. Calls `continue_after` with the number of bytes after each read, and stops if that returns false.
+pub(crate) fn find_damaged_parts(
     segment: &SegmentToCheck<'_>,
-    spent: &mut dyn FnMut(usize) -> bool,
+    continue_after: &mut dyn FnMut(usize) -> bool,
 ) -> Result<Vec<DamagedPart>, ExamineError> {
-    let mut window = Window { segment, spent, bytes: Vec::new(), at: 0 };
-    let mut progress = Progress::new(segment);
-    let mut tries = TRIES;
+    let mut window =
+        SegmentWindow { segment, continue_after, bytes: Vec::new(), start_position: 0 };
+    let mut tracker = DamageTracker::new(segment);
+    let mut candidates_left = SEARCH_CANDIDATES_MAX;
     let mut position = 0;
-    let mut before = None;
+    let mut previous_header = None;
     while position < segment.size {
-        let checked = match window.batch_at(position)? {
-            Ok(batch) => window.check_epoch(batch, before)?,
-            fault => fault,
+        let check_result = match window.check_batch_at(position)? {
+            Ok(batch) => window.check_leader_epoch(batch, previous_header)?,
+            invalid_batch => invalid_batch,
         };
-        let fault = match checked {
+        let invalid_batch = match check_result {
             Ok(batch) => {
                 position = batch.end_position;
-                before = Some(batch.header);
-                progress.add(batch);
+                previous_header = Some(batch.header);
+                tracker.add_valid_batch(batch);
                 continue;
             }
-            Err(fault) => fault,
+            Err(invalid_batch) => invalid_batch,
         };
 
-        let header = fault.header.filter(|header| progress.expects(header.base_offset));
-        let next_base = header.map(|header| header.next_offset());
-        let length_is_right = match fault.end_position {
-            Some(end) if end == segment.size => true,
-            Some(end) => window.is_batch(end, next_base)?,
+        // The header of a damaged batch is believed only if its base offset continues the previous batch.
+        let header =
+            invalid_batch.header.filter(|header| tracker.is_expected_offset(header.base_offset));
+        let expected_next_offset = header.map(|header| header.next_offset());
+        let length_is_right = match invalid_batch.end_position {
+            Some(end_position) if end_position == segment.size => true,
+            Some(end_position) => window.is_batch_start(end_position, expected_next_offset)?,
             None => false,
         };
-        progress.add_damage(position, fault.what, next_base);
-        position = match fault.end_position {
-            Some(end) if length_is_right => end,
+        tracker.add_damage(position, invalid_batch.what, expected_next_offset);
+        position = match invalid_batch.end_position {
+            Some(end_position) if length_is_right => end_position,
             _ => {
-                progress.is_searched = true;
-                window.search(position + 1, progress.end, &mut tries)?.unwrap_or(segment.size)
+                tracker.is_next_from_search = true;
+                window
+                    .search_next_batch(position + 1, tracker.end_offset, &mut candidates_left)?
+                    .unwrap_or(segment.size)
             }
         };
     }
-    Ok(progress.finish())
+    Ok(tracker.finish())
 }
 
 /// A batch whose checksum and length are valid. Its offset and leader epoch may still be wrong.
@@ -127,14 +137,15 @@ pub(crate) fn examine(
 struct ValidBatch {
     position: u32,
     end_position: u32,
-    base: Offset,
-    next: Offset,
+    base_offset: Offset,
+    next_offset: Offset,
     header: BatchHeader,
-    is_searched: bool,
+    /// The batch was found by a byte-wise search, so it may only be the content of a damaged batch's record.
+    is_from_search: bool,
 }
 
 /// What is wrong with the bytes at a position.
-struct Fault {
+struct InvalidBatch {
     what: String,
     /// The header, if it can be read.
     header: Option<BatchHeader>,
@@ -143,164 +154,181 @@ struct Fault {
 }
 
 /// A view of the segment through a window of the file.
-struct Window<'a, 'b> {
+struct SegmentWindow<'a, 'b> {
     segment: &'a SegmentToCheck<'a>,
-    spent: &'b mut dyn FnMut(usize) -> bool,
+    continue_after: &'b mut dyn FnMut(usize) -> bool,
     bytes: Vec<u8>,
-    at: u32,
+    start_position: u32,
 }
 
-impl Window<'_, '_> {
-    /// Returns the bytes from `position` on: at least `wanted`, or all that are left in the
-    /// segment.
-    fn bytes(&mut self, position: u32, wanted: usize) -> Result<&[u8], ExamineError> {
-        let left = to_usize(self.segment.size.saturating_sub(position));
-        let wanted = wanted.min(left);
-        let skip = position.checked_sub(self.at).map(to_usize);
-        if let Some(skip) = skip
-            && skip + wanted <= self.bytes.len()
+impl SegmentWindow<'_, '_> {
+    /// Returns the segment's bytes from `position` on: at least `min_len`, or all that are left. If they are not buffered, reads the next window past the page cache, and lets the caller's throttle stop the check.
+    fn bytes_at(&mut self, position: u32, min_len: usize) -> Result<&[u8], ExamineError> {
+        let remaining = to_usize(self.segment.size.saturating_sub(position));
+        let min_len = min_len.min(remaining);
+        let buffer_index = position.checked_sub(self.start_position).map(to_usize);
+        if let Some(buffer_index) = buffer_index
+            && buffer_index + min_len <= self.bytes.len()
         {
-            return Ok(self.bytes.get(skip..).unwrap_or_default());
+            return Ok(self.bytes.get(buffer_index..).unwrap_or_default());
         }
 
-        self.bytes.resize(left.min(WINDOW), 0);
-        let read = self.segment.file.read_exact_uncached(&mut self.bytes, u64::from(position));
-        if let Err(error) = read {
+        self.bytes.resize(remaining.min(WINDOW_BYTES), 0);
+        let read_result =
+            self.segment.file.read_exact_uncached(&mut self.bytes, u64::from(position));
+        if let Err(error) = read_result {
             self.bytes.clear();
             return Err(error.into());
         }
 
-        self.at = position;
-        if !(self.spent)(self.bytes.len()) {
+        self.start_position = position;
+        if !(self.continue_after)(self.bytes.len()) {
             return Err(ExamineError::Stopped);
         }
         Ok(&self.bytes)
     }
 
-    /// Reads the batch at `position` and checks its length, its checksum and the bounds of its
-    /// offsets.
-    fn batch_at(&mut self, position: u32) -> Result<Result<ValidBatch, Fault>, ExamineError> {
+    /// Reads the batch at `position` and checks its length, its checksum and the bounds of its offsets. The inner error describes an invalid batch. The outer one means that the check could not go on.
+    fn check_batch_at(
+        &mut self,
+        position: u32,
+    ) -> Result<Result<ValidBatch, InvalidBatch>, ExamineError> {
         let size = self.segment.size;
-        let base = self.segment.base;
-        let end = self.segment.end;
-        let fault =
-            |what: String, header, end_position| Ok(Err(Fault { what, header, end_position }));
-        let header = match BatchHeader::parse(self.bytes(position, HEADER_LEN)?) {
+        let base_offset = self.segment.base;
+        let end_offset = self.segment.end;
+        let invalid = |what: String, header, end_position| {
+            Ok(Err(InvalidBatch { what, header, end_position }))
+        };
+        let header = match BatchHeader::parse(self.bytes_at(position, HEADER_LEN)?) {
             Ok(header) => header,
-            Err(error) => return fault(error.to_string(), None, None),
+            Err(error) => return invalid(error.to_string(), None, None),
         };
         let len = u32::try_from(header.size_in_bytes()).unwrap_or(u32::MAX);
         let Some(end_position) = position.checked_add(len).filter(|end| *end <= size) else {
-            let left = size - position;
-            return fault(format!("a batch has {len} bytes, but only {left} are left"), None, None);
+            let remaining = size - position;
+            return invalid(
+                format!("a batch has {len} bytes, but only {remaining} are left"),
+                None,
+                None,
+            );
         };
 
-        let mut sum = crc::RunningCrc::default();
-        let mut at = position + COVERED_FROM;
-        while at < end_position {
-            let left = to_usize(end_position - at);
-            let bytes = self.bytes(at, 1)?;
-            let part = bytes.get(..left.min(bytes.len())).unwrap_or_default();
-            sum.update(part);
-            at += u32::try_from(part.len()).unwrap_or(u32::MAX);
+        // The checksum is computed window by window, because a damaged length field may declare a huge batch.
+        let mut running_crc = crc::RunningCrc::default();
+        let mut read_position = position + CRC_COVERAGE_START;
+        while read_position < end_position {
+            let remaining = to_usize(end_position - read_position);
+            let bytes = self.bytes_at(read_position, 1)?;
+            let chunk = bytes.get(..remaining.min(bytes.len())).unwrap_or_default();
+            running_crc.update(chunk);
+            read_position += u32::try_from(chunk.len()).unwrap_or(u32::MAX);
         }
 
-        let what = if sum.finish() != header.crc {
+        let what = if running_crc.finish() != header.crc {
             format!(
                 "the checksum is {:08x}, but the content gives {:08x}",
                 header.crc,
-                sum.finish()
+                running_crc.finish()
             )
-        } else if header.base_offset < base || header.next_offset() > end {
+        } else if header.base_offset < base_offset || header.next_offset() > end_offset {
             let last = header.last_offset();
             format!(
-                "offsets {} to {last} are outside the segment's {base}..{end}",
+                "offsets {} to {last} are outside the segment's {base_offset}..{end_offset}",
                 header.base_offset
             )
         } else {
             return Ok(Ok(ValidBatch {
                 position,
                 end_position,
-                base: header.base_offset,
-                next: header.next_offset(),
+                base_offset: header.base_offset,
+                next_offset: header.next_offset(),
                 header,
-                is_searched: false,
+                is_from_search: false,
             }));
         };
-        fault(what, Some(header), Some(end_position))
+        invalid(what, Some(header), Some(end_position))
     }
 
-    /// Compares the leader epoch of a batch with the list of epochs. Recovery may have rebuilt the
-    /// list from a damaged batch, so it is not trusted if a neighbouring batch contradicts it too.
-    fn check_epoch(
+    /// Compares the leader epoch of a batch, which its checksum does not cover, with the leader epoch cache. The inner error describes a mismatch. Recovery may have rebuilt the cache from a damaged batch, so the batch passes if one of its neighbours contradicts the cache too.
+    fn check_leader_epoch(
         &mut self,
         batch: ValidBatch,
-        before: Option<BatchHeader>,
-    ) -> Result<Result<ValidBatch, Fault>, ExamineError> {
-        let known = |header: &BatchHeader| (self.segment.epoch_of)(header.base_offset);
-        let agrees =
-            |header: &BatchHeader| known(header).is_none_or(|known| known == header.leader_epoch);
+        previous_header: Option<BatchHeader>,
+    ) -> Result<Result<ValidBatch, InvalidBatch>, ExamineError> {
+        let cached_epoch = |header: &BatchHeader| (self.segment.epoch_of)(header.base_offset);
+        let agrees = |header: &BatchHeader| {
+            cached_epoch(header).is_none_or(|epoch| epoch == header.leader_epoch)
+        };
         if agrees(&batch.header) {
             return Ok(Ok(batch));
         }
 
-        let epoch = known(&batch.header).unwrap_or(batch.header.leader_epoch);
-        let before = before.map(|header| agrees(&header));
-        let after = match self.batch_at(batch.end_position)? {
-            Ok(next) => {
-                let known = (self.segment.epoch_of)(next.base);
-                Some(known.is_none_or(|known| known == next.header.leader_epoch))
+        let epoch = cached_epoch(&batch.header).unwrap_or(batch.header.leader_epoch);
+        let previous_agrees = previous_header.map(|header| agrees(&header));
+        let next_agrees = match self.check_batch_at(batch.end_position)? {
+            Ok(next_batch) => {
+                let next_epoch = (self.segment.epoch_of)(next_batch.base_offset);
+                Some(next_epoch.is_none_or(|epoch| epoch == next_batch.header.leader_epoch))
             }
             Err(_) => None,
         };
 
-        if [before, after].contains(&Some(false)) {
+        if previous_agrees == Some(false) || next_agrees == Some(false) {
             return Ok(Ok(batch));
         }
 
         let what = format!("the leader epoch is {}, expected {epoch}", batch.header.leader_epoch);
         let header = Some(batch.header);
         let end_position = Some(batch.end_position);
-        Ok(Err(Fault { what, header, end_position }))
+        Ok(Err(InvalidBatch { what, header, end_position }))
     }
 
-    /// Whether a batch begins at `position`: either a valid one, or a damaged one with the base
-    /// offset `due`.
-    fn is_batch(&mut self, position: u32, due: Option<Offset>) -> Result<bool, ExamineError> {
-        Ok(match self.batch_at(position)? {
+    /// Whether a batch begins at `position`: either a valid one, or a damaged one with the base offset `expected_offset`.
+    fn is_batch_start(
+        &mut self,
+        position: u32,
+        expected_offset: Option<Offset>,
+    ) -> Result<bool, ExamineError> {
+        Ok(match self.check_batch_at(position)? {
             Ok(_) => true,
-            Err(fault) => due.is_some() && due == fault.header.map(|header| header.base_offset),
+            Err(invalid_batch) => {
+                expected_offset.is_some()
+                    && expected_offset == invalid_batch.header.map(|header| header.base_offset)
+            }
         })
     }
 
-    /// Finds the next valid batch with a base offset of at least `from`, and returns its position.
-    fn search(
+    /// Searches byte by byte from `position` on for the next valid batch with a base offset of at least `min_offset`, and returns its position. Each plausible header uses up one of `candidates_left`, so that records which look like batches cannot keep the search busy for ever.
+    fn search_next_batch(
         &mut self,
         mut position: u32,
-        from: Offset,
-        tries: &mut u32,
+        min_offset: Offset,
+        candidates_left: &mut u32,
     ) -> Result<Option<u32>, ExamineError> {
         let size = self.segment.size;
-        let end = self.segment.end;
+        let end_offset = self.segment.end;
         let header_len = u32::try_from(HEADER_LEN).unwrap_or(u32::MAX);
-        while *tries > 0 && position.saturating_add(header_len) <= size {
-            let bytes = self.bytes(position, HEADER_LEN)?;
-            let looks_like_one = |bytes: &[u8]| {
-                let Some((base, rest)) = bytes.split_first_chunk::<8>() else { return false };
-                let base = Offset(i64::from_be_bytes(*base));
+        while *candidates_left > 0 && position.saturating_add(header_len) <= size {
+            let bytes = self.bytes_at(position, HEADER_LEN)?;
+            let looks_like_header = |bytes: &[u8]| {
+                let Some((base_offset, rest)) = bytes.split_first_chunk::<8>() else {
+                    return false;
+                };
+                let base_offset = Offset(i64::from_be_bytes(*base_offset));
                 let len = rest.first_chunk::<4>().map_or(0, |len| u32::from_be_bytes(*len));
-                bytes.get(MAGIC_AT) == Some(&2)
-                    && base >= from
-                    && base < end
-                    && len >= header_len - LENGTH_END
+                bytes.get(MAGIC_POSITION) == Some(&2)
+                    && base_offset >= min_offset
+                    && base_offset < end_offset
+                    && len >= header_len - LENGTH_FIELD_END
             };
 
-            let found = bytes.windows(HEADER_LEN).position(looks_like_one);
-            let last = bytes.len().saturating_sub(HEADER_LEN - 1);
-            position += u32::try_from(found.unwrap_or(last)).unwrap_or(u32::MAX);
-            if found.is_some() {
-                *tries -= 1;
-                if self.batch_at(position)?.is_ok_and(|batch| batch.base >= from) {
+            let candidate = bytes.windows(HEADER_LEN).position(looks_like_header);
+            let searched_len = bytes.len().saturating_sub(HEADER_LEN - 1);
+            position += u32::try_from(candidate.unwrap_or(searched_len)).unwrap_or(u32::MAX);
+            if candidate.is_some() {
+                *candidates_left -= 1;
+                if self.check_batch_at(position)?.is_ok_and(|batch| batch.base_offset >= min_offset)
+                {
                     return Ok(Some(position));
                 }
                 position += 1;
@@ -313,172 +341,213 @@ impl Window<'_, '_> {
 /// Damage whose end is not known yet.
 struct OpenDamage {
     position: u32,
-    first: Offset,
+    start_offset: Offset,
     what: String,
     /// The next offset according to the header of the damaged batch.
-    due: Option<Offset>,
+    expected_offset: Option<Offset>,
     /// Set if batches contradict each other. A batch below this offset is then believed only if the
     /// next one follows it without a gap.
-    disputed: Option<Offset>,
+    disputed_end: Option<Offset>,
 }
 
-/// The result for the batches checked so far. Everything before `end` is either valid or part of a
-/// flaw.
-struct Progress<'a> {
+/// The result for the batches checked so far. Everything before `end_offset` is either valid or part of a damaged range.
+struct DamageTracker<'a> {
     segment: &'a SegmentToCheck<'a>,
-    flaws: Vec<DamagedPart>,
-    end: Offset,
-    open: Option<OpenDamage>,
+    damaged_parts: Vec<DamagedPart>,
+    end_offset: Offset,
+    open_damage: Option<OpenDamage>,
     /// A batch with a valid checksum whose base offset is not confirmed yet.
     unconfirmed: Option<ValidBatch>,
     /// Whether the next batch was found by searching.
-    is_searched: bool,
+    is_next_from_search: bool,
 }
 
-impl<'a> Progress<'a> {
-    fn new(segment: &'a SegmentToCheck<'a>) -> Progress<'a> {
-        let flaws = Vec::new();
-        let end = segment.base;
-        Progress { segment, flaws, end, open: None, unconfirmed: None, is_searched: false }
-    }
-
-    /// Whether the base offset of a damaged batch can be believed, because it follows the previous
-    /// batch without a gap.
-    fn expects(&self, base: Offset) -> bool {
-        match (&self.unconfirmed, &self.open) {
-            (Some(unconfirmed), _) => base == unconfirmed.next,
-            (None, Some(open)) => Some(base) == open.due,
-            (None, None) => base == self.end,
+impl<'a> DamageTracker<'a> {
+    /// Starts to collect damaged ranges at the beginning of `segment`.
+    fn new(segment: &'a SegmentToCheck<'a>) -> DamageTracker<'a> {
+        let damaged_parts = Vec::new();
+        let end_offset = segment.base;
+        DamageTracker {
+            segment,
+            damaged_parts,
+            end_offset,
+            open_damage: None,
+            unconfirmed: None,
+            is_next_from_search: false,
         }
     }
 
-    /// Processes the next batch with a valid checksum. Its base offset confirms or disputes that of the unconfirmed batch before it, if
-    /// there is one.
-    fn add(&mut self, mut batch: ValidBatch) {
-        batch.is_searched = std::mem::take(&mut self.is_searched);
-        let Some(before) = self.unconfirmed else { return self.add_unconfirmed(batch) };
-        let disputed = self.open.as_ref().and_then(|open| open.disputed);
-        if batch.base == before.next {
-            self.accept(before);
+    /// Whether a damaged batch with this base offset would follow the previous batch without a gap, so that its header can be believed.
+    fn is_expected_offset(&self, base_offset: Offset) -> bool {
+        match (&self.unconfirmed, &self.open_damage) {
+            (Some(unconfirmed), _) => base_offset == unconfirmed.next_offset,
+            (None, Some(open_damage)) => Some(base_offset) == open_damage.expected_offset,
+            (None, None) => base_offset == self.end_offset,
+        }
+    }
+
+    /// Processes the next batch with a valid checksum. The checksum does not cover base offsets, so a batch after a gap stays unconfirmed until the next one arrives. This batch confirms that previous one, or disputes it by overlapping its offsets, which opens a damaged range.
+    fn add_valid_batch(&mut self, mut batch: ValidBatch) {
+        batch.is_from_search = std::mem::take(&mut self.is_next_from_search);
+        let Some(previous) = self.unconfirmed else { return self.classify_batch(batch) };
+        let disputed_end =
+            self.open_damage.as_ref().and_then(|open_damage| open_damage.disputed_end);
+        if batch.base_offset == previous.next_offset {
+            self.accept(previous);
             self.accept(batch);
-        } else if batch.base > before.next {
-            match disputed {
-                Some(above) => {
-                    let above = above.max(before.next);
-                    let open = self.open_at(before.position, String::new());
-                    open.disputed = (batch.base < above).then_some(above);
+        } else if batch.base_offset > previous.next_offset {
+            // Another gap. That is normal after compaction, unless earlier batches contradicted each other.
+            match disputed_end {
+                Some(dispute_limit) => {
+                    let dispute_limit = dispute_limit.max(previous.next_offset);
+                    let open_damage = self.open_damage_at(previous.position, String::new());
+                    open_damage.disputed_end =
+                        (batch.base_offset < dispute_limit).then_some(dispute_limit);
                 }
-                None => self.accept(before),
+                None => self.accept(previous),
             }
             self.unconfirmed = None;
-            self.add_unconfirmed(batch);
-        } else if batch.base >= self.end {
+            self.classify_batch(batch);
+        } else if batch.base_offset >= self.end_offset {
+            // The two batches overlap, and either of them may have the wrong base offset.
             let what = format!(
                 "the next batch has base offset {}, expected at least {}",
-                batch.base, before.next
+                batch.base_offset, previous.next_offset
             );
-            let open = self.open_at(before.position, what);
-            open.disputed = Some(disputed.unwrap_or(before.next).max(before.next));
+            let open_damage = self.open_damage_at(previous.position, what);
+            open_damage.disputed_end =
+                Some(disputed_end.unwrap_or(previous.next_offset).max(previous.next_offset));
             self.unconfirmed = Some(batch);
         } else {
-            self.settle_unconfirmed();
-            self.misplaced(batch);
+            self.resolve_unconfirmed();
+            self.add_misplaced_batch(batch);
         }
     }
 
-    /// Handles a batch while no earlier one is waiting for confirmation.
-    fn add_unconfirmed(&mut self, batch: ValidBatch) {
-        if batch.base < self.end {
-            self.misplaced(batch);
+    /// Processes a batch with a valid checksum while no earlier one awaits confirmation. Accepts it if it has the expected base offset, and treats it as damage if its base offset is impossible. After a possible compaction gap, it waits for the next batch to confirm it.
+    fn classify_batch(&mut self, batch: ValidBatch) {
+        if batch.base_offset < self.end_offset {
+            self.add_misplaced_batch(batch);
             return;
         }
-        let is_due = match &self.open {
-            Some(open) => open.due == Some(batch.base) && open.disputed.is_none(),
-            None => batch.base == self.end,
+        let has_expected_offset = match &self.open_damage {
+            Some(open_damage) => {
+                open_damage.expected_offset == Some(batch.base_offset)
+                    && open_damage.disputed_end.is_none()
+            }
+            None => batch.base_offset == self.end_offset,
         };
-        if is_due {
+        if has_expected_offset {
             self.accept(batch);
-        } else if self.open.is_none() && batch.next > self.segment.contiguous_from {
-            self.misplaced(batch);
+        } else if self.open_damage.is_none() && batch.next_offset > self.segment.contiguous_from {
+            self.add_misplaced_batch(batch);
         } else {
             self.unconfirmed = Some(batch);
         }
     }
 
-    /// Handles a batch whose base offset is certainly wrong.
-    fn misplaced(&mut self, batch: ValidBatch) {
-        let what = format!("the base offset is {}, expected {}", batch.base, self.end);
+    /// Records a batch whose base offset is certainly wrong as damage. If the damage begins with this batch, also works out the base offset that the next batch should have.
+    fn add_misplaced_batch(&mut self, batch: ValidBatch) {
+        let what =
+            format!("the base offset is {}, expected {}", batch.base_offset, self.end_offset);
         // The checksum covers the last offset delta, so the number of offsets in the batch is
         // right.
-        let due = self.end.plus(batch.next - batch.base);
-        let is_new = self.open.is_none();
-        let open = self.open_at(batch.position, what);
-        open.due = is_new.then_some(due);
+        let expected_offset = self.end_offset.plus(batch.next_offset - batch.base_offset);
+        let begins_damage = self.open_damage.is_none();
+        let open_damage = self.open_damage_at(batch.position, what);
+        open_damage.expected_offset = begins_damage.then_some(expected_offset);
     }
 
     /// Handles bytes that are not a valid batch of this segment.
-    fn add_damage(&mut self, position: u32, what: String, due: Option<Offset>) {
-        self.settle_unconfirmed();
-        // `due` is known only if this batch follows the previous one without a gap.
-        self.open_at(position, what).due = due;
+    fn add_damage(&mut self, position: u32, what: String, expected_offset: Option<Offset>) {
+        self.resolve_unconfirmed();
+        // `expected_offset` is known only if this batch follows the previous one without a gap.
+        self.open_damage_at(position, what).expected_offset = expected_offset;
     }
 
-    /// Decides about the unconfirmed batch, if any. No batch follows that could confirm it.
-    fn settle_unconfirmed(&mut self) {
-        let Some(before) = self.unconfirmed.take() else { return };
-        let is_disputed = self.open.as_ref().is_some_and(|open| open.disputed.is_some());
-        if !is_disputed && !before.is_searched {
-            self.accept(before);
+    /// Decides about the batch that awaits confirmation of its base offset, because no batch follows that could confirm it. Accepts it unless other batches contradict it, or a byte-wise search found it.
+    fn resolve_unconfirmed(&mut self) {
+        let Some(batch) = self.unconfirmed.take() else { return };
+        let is_disputed =
+            self.open_damage.as_ref().is_some_and(|open_damage| open_damage.disputed_end.is_some());
+        if !is_disputed && !batch.is_from_search {
+            self.accept(batch);
         }
     }
 
     /// Returns the damage whose end is not known yet. If there is none, begins one at `position` with the description `what`.
-    fn open_at(&mut self, position: u32, what: String) -> &mut OpenDamage {
-        let first = self.end;
-        self.open.get_or_insert(OpenDamage { position, first, what, due: None, disputed: None })
+    fn open_damage_at(&mut self, position: u32, what: String) -> &mut OpenDamage {
+        let start_offset = self.end_offset;
+        self.open_damage.get_or_insert(OpenDamage {
+            position,
+            start_offset,
+            what,
+            expected_offset: None,
+            disputed_end: None,
+        })
     }
 
-    /// Accepts the batch as valid, which ends the damage before it.
+    /// Accepts the batch as valid. If a damaged range is open, ends it before this batch and adds it to the result.
     fn accept(&mut self, batch: ValidBatch) {
-        if let Some(open) = self.open.take() {
+        if let Some(open_damage) = self.open_damage.take() {
             // If the damage is known to end at `contiguous_from`, a gap after it is not part of it.
-            let limit = self.segment.contiguous_from;
-            let ends_at_limit =
-                open.due == Some(limit) && open.disputed.is_none() && !batch.is_searched;
-            self.flaws.push(DamagedPart {
-                position: open.position,
+            let contiguous_from = self.segment.contiguous_from;
+            let ends_at_limit = open_damage.expected_offset == Some(contiguous_from)
+                && open_damage.disputed_end.is_none()
+                && !batch.is_from_search;
+            self.damaged_parts.push(DamagedPart {
+                position: open_damage.position,
                 end_position: batch.position,
-                first: open.first,
-                end: if ends_at_limit { batch.base.min(limit) } else { batch.base },
-                what: open.what,
+                first: open_damage.start_offset,
+                end: if ends_at_limit {
+                    batch.base_offset.min(contiguous_from)
+                } else {
+                    batch.base_offset
+                },
+                what: open_damage.what,
             });
         }
         self.unconfirmed = None;
-        self.end = batch.next;
+        self.end_offset = batch.next_offset;
     }
 
-    /// Decides about the last unconfirmed batch, extends open damage to the end of the segment, and returns all damaged parts.
+    /// Ends the check of a segment, and returns all damaged parts. Decides about the last batch if its base offset is still unconfirmed, reports offsets that are missing at the end, and extends damage that is still open to the end of the segment.
     fn finish(mut self) -> Vec<DamagedPart> {
-        let SegmentToCheck { size, end, is_exact, .. } = *self.segment;
-        if let Some(last) = self.unconfirmed.take() {
-            let is_disputed = self.open.as_ref().is_some_and(|open| open.disputed.is_some());
-            if if is_exact { last.next == end } else { !is_disputed } {
-                self.accept(last);
+        let SegmentToCheck { size, end: end_offset, is_exact: is_end_exact, .. } = *self.segment;
+        if let Some(last_batch) = self.unconfirmed.take() {
+            let is_disputed = self
+                .open_damage
+                .as_ref()
+                .is_some_and(|open_damage| open_damage.disputed_end.is_some());
+            let is_plausible =
+                if is_end_exact { last_batch.next_offset == end_offset } else { !is_disputed };
+            if is_plausible {
+                self.accept(last_batch);
             } else {
-                let what = format!("the base offset is {}, expected {}", last.base, self.end);
-                self.open_at(last.position, what);
+                let what = format!(
+                    "the base offset is {}, expected {}",
+                    last_batch.base_offset, self.end_offset
+                );
+                self.open_damage_at(last_batch.position, what);
             }
         }
 
-        if is_exact && self.end < end {
-            let what = format!("the offsets from {} up to {end} are missing", self.end);
-            self.open_at(size, what);
+        if is_end_exact && self.end_offset < end_offset {
+            let what =
+                format!("the offsets from {} up to {end_offset} are missing", self.end_offset);
+            self.open_damage_at(size, what);
         }
-        if let Some(open) = self.open {
-            let OpenDamage { position, first, what, .. } = open;
-            self.flaws.push(DamagedPart { position, end_position: size, first, end, what });
+        if let Some(open_damage) = self.open_damage {
+            let OpenDamage { position, start_offset, what, .. } = open_damage;
+            self.damaged_parts.push(DamagedPart {
+                position,
+                end_position: size,
+                first: start_offset,
+                end: end_offset,
+                what,
+            });
         }
-        self.flaws
+        self.damaged_parts
     }
 }
 

@@ -11,31 +11,31 @@ use crate::error::LogError;
 
 /// How much [`shrink`] truncates in one step. Tests use a small value because their files are
 /// small.
-const SHRUNK_AT_ONCE: u64 = if cfg!(test) { 50 } else { 1 << 20 };
+const SHRINK_STEP_BYTES: u64 = if cfg!(test) { 50 } else { 1 << 20 };
 
-/// Writes a whole file in place. The caller syncs it.
+/// Creates or overwrites a whole file in place, and returns it. This is not atomic, and the caller syncs the file.
 pub(crate) fn write(
     disk: &dyn Disk,
     path: &Path,
     content: &[u8],
 ) -> Result<Arc<dyn File>, LogError> {
-    let failed = |error| LogError::of_write(path, "write", error);
-    let file = disk.open(path, OpenMode::Create).map_err(failed)?;
-    if !file.is_empty().map_err(failed)? {
-        file.set_len(0).map_err(failed)?;
+    let to_error = |error| LogError::from_write(path, "write", error);
+    let file = disk.open(path, OpenMode::Create).map_err(to_error)?;
+    if !file.is_empty().map_err(to_error)? {
+        file.set_len(0).map_err(to_error)?;
     }
 
     if let Err(error) = file.write_all_at(&[IoSlice::new(content)], 0) {
         // Free the space of the partial file. It is useless, and may hold the last free blocks.
         let _ = file.set_len(0);
-        return Err(failed(error));
+        return Err(to_error(error));
     }
     Ok(file)
 }
 
 /// Writes a whole file whose old content may be durable and still needed. Leaves the file alone if
 /// the content is the same, and otherwise replaces it atomically. The caller syncs the file.
-pub(crate) fn write_once(
+pub(crate) fn write_if_changed(
     disk: &dyn Disk,
     path: &Path,
     content: &[u8],
@@ -43,7 +43,7 @@ pub(crate) fn write_once(
     let len_max = u64::try_from(content.len()).unwrap_or(u64::MAX);
     match disk.read(path, len_max) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => write(disk, path, content),
-        Ok(found) if found == content => {
+        Ok(old_content) if old_content == content => {
             disk.open(path, OpenMode::Write).map_err(|error| LogError::io(path, "open", error))
         }
         Ok(_) | Err(_) => {
@@ -53,18 +53,18 @@ pub(crate) fn write_once(
     }
 }
 
-/// Replaces a file atomically: a crash leaves either the old or the new content.
+/// Replaces a file atomically, by way of a temporary file: a crash leaves either the old or the new content.
 pub(crate) fn replace(disk: &dyn Disk, path: &Path, content: &[u8]) -> Result<(), LogError> {
-    let replaced = disk.replace(path, content);
-    let replaced = replaced.map_err(|error| LogError::of_write(path, "replace", error));
-    if replaced.as_ref().is_err_and(LogError::is_full)
+    let result = disk.replace(path, content);
+    let result = result.map_err(|error| LogError::from_write(path, "replace", error));
+    if result.as_ref().is_err_and(LogError::is_full)
         && let Some(dir) = path.parent()
     {
         // The temporary file was removed. If a crash brought it back in the middle of the next
         // replacement, its incomplete content could get the final name.
         let _ = disk.sync_dir(dir);
     }
-    replaced
+    result
 }
 
 pub(crate) fn sync_dir(disk: &dyn Disk, path: &Path) -> Result<(), LogError> {
@@ -82,20 +82,21 @@ pub(crate) fn shrink(env: &Env, path: &Path) {
     shrink_while(env, path, || true);
 }
 
-/// Like [`shrink`], but calls `may_go_on` before each step and stops when it returns false.
-pub(crate) fn shrink_while(env: &Env, path: &Path, may_go_on: impl Fn() -> bool) {
+/// Truncates a large file in steps before it is removed, because freeing all its blocks at once would stall the syncs of producers. Sleeps after each step for as long as it took, and stops when `should_continue` returns false. Errors are left to the removal to report.
+pub(crate) fn shrink_while(env: &Env, path: &Path, should_continue: impl Fn() -> bool) {
     let Ok(file) = env.disk.open(path, OpenMode::Write) else { return };
     let mut len = file.len().unwrap_or(0);
-    while len > SHRUNK_AT_ONCE && may_go_on() {
-        len -= SHRUNK_AT_ONCE;
-        let began = env.clock.monotonic();
+    while len > SHRINK_STEP_BYTES && should_continue() {
+        len -= SHRINK_STEP_BYTES;
+        let started_at = env.clock.monotonic();
         if file.set_len(len).is_err() {
             return;
         }
-        env::thread::rest(env.clock.monotonic().saturating_sub(began));
+        env::thread::rest(env.clock.monotonic().saturating_sub(started_at));
     }
 }
 
+/// Removes a file. It is no error if the file does not exist.
 pub(crate) fn remove(disk: &dyn Disk, path: &Path) -> Result<(), LogError> {
     match disk.remove_file(path) {
         Ok(()) => Ok(()),

@@ -13,13 +13,13 @@ use std::sync::atomic::Ordering;
 use records::{Batch, BatchHeader, Offset, batches};
 use smallvec::SmallVec;
 
-use crate::append::{AppendInfo, Block, segment_bytes_max};
+use crate::append::{AppendBlock, AppendInfo, segment_bytes_max};
 use crate::config::LogConfig;
 use crate::error::{AppendError, LogError};
-use crate::log::{Log, Writer};
+use crate::log::{Log, LogWriter};
 use crate::producers::known_epoch;
 use crate::segment::BatchSummary;
-use crate::validate::marker_of;
+use crate::validate::parse_end_txn_marker;
 
 /// The unit in which a crash keeps or loses a write.
 const SECTOR_BYTES: u64 = 512;
@@ -35,44 +35,44 @@ impl Log {
     /// If the leader's log begins inside a batch, the first batch for an empty log begins before the
     /// log end. It is accepted all the same.
     pub fn append_as_follower(&self, bytes: &[u8]) -> Result<AppendInfo, AppendError> {
-        if let Some(room) = &self.room {
-            // The leader has already decided to accept the records.
-            room.admit_own(u64::try_from(bytes.len()).unwrap_or(u64::MAX))?;
+        if let Some(free_space) = &self.free_space {
+            // The leader has already accepted the records, so they may use a part of the disk's reserve.
+            free_space.admit_own(u64::try_from(bytes.len()).unwrap_or(u64::MAX))?;
         }
 
-        let copied = check(bytes)?;
+        let batches = validate_replicated_batches(bytes)?;
         let log_start = self.log_start();
         let log_end = self.log_end();
-        let begins_inside = |batch: &Batch<'_>| {
+        let straddles_log_end = |batch: &Batch<'_>| {
             batch.header.base_offset < log_end && batch.header.next_offset() > log_end
         };
 
-        if log_start == log_end && copied.first().is_some_and(begins_inside) {
-            let first = copied.first().map_or(log_end, |batch| batch.header.base_offset);
-            let inherited = self.producers_below(first).unwrap_or_default();
-            self.restart_at(first)?;
-            self.inherit_producers(&inherited)?;
-            let info = self.append_copied(bytes, &copied)?;
+        if log_start == log_end && batches.first().is_some_and(straddles_log_end) {
+            // Move the empty log back to where the batch begins, and raise the log start again afterwards. That would forget the producer state, so it is carried over.
+            let first_offset = batches.first().map_or(log_end, |batch| batch.header.base_offset);
+            let producer_state = self.producers_below(first_offset).unwrap_or_default();
+            self.restart_at(first_offset)?;
+            self.inherit_producers(&producer_state)?;
+            let info = self.append_replicated_batches(bytes, &batches)?;
             self.advance_log_start(log_start)?;
             return Ok(AppendInfo { log_start, ..info });
         }
-        self.append_copied(bytes, &copied)
+        self.append_replicated_batches(bytes, &batches)
     }
 
-    /// Writes the checked batches `copied`, whose bytes are `bytes`, and updates epochs, producers and transactions. Rolls the active
-    /// segment as often as necessary.
-    fn append_copied(
+    /// Appends validated `batches` from the leader unchanged, and updates leader epochs, producers and transactions. `bytes` are the same batches, encoded. Rolls the active segment as often as necessary, so after an error the first batches may have been appended.
+    fn append_replicated_batches(
         &self,
         mut bytes: &[u8],
-        copied: &[Batch<'_>],
+        batches: &[Batch<'_>],
     ) -> Result<AppendInfo, AppendError> {
-        let (Some(first), Some(last)) = (copied.first(), copied.last()) else {
+        let (Some(first), Some(last)) = (batches.first(), batches.last()) else {
             return Err(AppendError::invalid("there is no record batch to append"));
         };
         let first = first.header;
         let last = last.header;
         let config = self.config.load();
-        let now = self.env.clock.wall_ms();
+        let now_ms = self.env.clock.wall_ms();
         let mut info = AppendInfo {
             first: first.base_offset,
             last: last.last_offset(),
@@ -81,7 +81,7 @@ impl Log {
             duplicate: false,
             has_new_producer: false,
             log_end: last.next_offset(),
-            records: copied
+            records: batches
                 .iter()
                 .map(|batch| u64::from(batch.header.record_count.unsigned_abs()))
                 .sum(),
@@ -90,105 +90,109 @@ impl Log {
         };
 
         let mut writer = self.writer.lock();
-        self.check_open()?;
-        self.check_first(&first)?;
-        let mut remaining = copied;
+        self.ensure_writable()?;
+        self.check_first_replicated_batch(&first)?;
+        let mut remaining = batches;
         while !remaining.is_empty() {
-            let (block, after) =
-                remaining.split_at(self.make_room(&mut writer, &config, remaining)?);
-            let size = block.iter().map(|batch| batch.bytes.len()).sum();
-            let (written, rest) = bytes.split_at(size);
-            let written = Block {
+            let fitting_count = self.roll_to_fit(&mut writer, &config, remaining)?;
+            let (fitting, later_batches) = remaining.split_at(fitting_count);
+            let size = fitting.iter().map(|batch| batch.bytes.len()).sum();
+            let (fitting_bytes, later_bytes) = bytes.split_at(size);
+            let block = AppendBlock {
                 size: u32::try_from(size).unwrap_or(u32::MAX),
-                parts: std::iter::once(IoSlice::new(written)).collect(),
-                batches: block.iter().map(|batch| BatchSummary::of(&batch.header)).collect(),
+                parts: std::iter::once(IoSlice::new(fitting_bytes)).collect(),
+                batches: fitting.iter().map(|batch| BatchSummary::of(&batch.header)).collect(),
             };
-            info.is_journaled = self.write(&mut writer, &config, &written)?;
+            info.is_journaled = self.write_block(&mut writer, &config, &block)?;
 
-            for batch in block {
+            for batch in fitting {
                 let header = &batch.header;
                 self.epochs.assign(header.leader_epoch, header.base_offset);
                 let is_control = header.attributes.is_control();
-                let marker = if is_control { marker_of(batch) } else { None };
-                if let Some(change) = writer.producers.enter(header, marker, now) {
+                let marker = if is_control { parse_end_txn_marker(batch) } else { None };
+                if let Some(change) = writer.producers.apply_batch(header, marker, now_ms) {
                     self.transactions.note(&writer.active, change);
                 }
             }
 
-            let end = written.batches.last().map_or(info.log_end, |last| last.last.next());
-            self.log_end.store(end.0, Ordering::Release);
-            remaining = after;
-            bytes = rest;
+            let end_offset = block.batches.last().map_or(info.log_end, |last| last.last.next());
+            self.log_end.store(end_offset.0, Ordering::Release);
+            remaining = later_batches;
+            bytes = later_bytes;
         }
         Ok(info)
     }
 
-    /// Checks that the first batch can follow the last record.
-    fn check_first(&self, header: &BatchHeader) -> Result<(), AppendError> {
-        let first = header.base_offset;
+    /// Checks that the first batch from the leader can follow this follower's last record, by offset and by leader epoch. Drops a newer local epoch that has no records.
+    fn check_first_replicated_batch(&self, header: &BatchHeader) -> Result<(), AppendError> {
+        let first_offset = header.base_offset;
         let log_end = self.log_end();
-        if first < log_end {
-            return Err(AppendError::OutOfOrder { first, log_end });
+        if first_offset < log_end {
+            return Err(AppendError::OutOfOrder { first: first_offset, log_end });
         }
 
         check_gap(header, log_end)?;
         let Some(epoch) = known_epoch(header.leader_epoch) else { return Ok(()) };
-        let is_stale = || self.latest_epoch().filter(|latest| epoch < *latest);
-        if is_stale().is_some() {
+        let newer_local_epoch = || self.latest_epoch().filter(|latest| epoch < *latest);
+        if newer_local_epoch().is_some() {
             // This replica may have begun an epoch as the leader without appending a record.
             self.epochs.change(|epochs| epochs.truncate_from_end(log_end));
         }
 
-        match is_stale() {
+        match newer_local_epoch() {
             Some(latest) => Err(AppendError::StaleLeaderEpoch { epoch, latest }),
             None => Ok(()),
         }
     }
 
-    /// Returns how many of the batches the active segment has room for. Rolls it if it cannot take
-    /// any.
-    fn make_room(
+    /// Returns how many of the leading batches to write into the active segment, which is at least one. First rolls the segment if none fits and it is not empty.
+    fn roll_to_fit(
         &self,
-        writer: &mut Writer,
+        writer: &mut LogWriter,
         config: &LogConfig,
         batches: &[Batch<'_>],
     ) -> Result<usize, LogError> {
-        let count = self.count_fitting(writer, config, batches);
+        let count = self.count_fitting_batches(writer, config, batches);
         if count > 0 || writer.active.extent().size == 0 {
             // A single batch may be larger than a segment should be.
             return Ok(count.max(1));
         }
         self.roll(writer, self.log_end())?;
-        Ok(self.count_fitting(writer, config, batches).max(1))
+        Ok(self.count_fitting_batches(writer, config, batches).max(1))
     }
 
-    /// Counts how many of the leading batches can go into the active segment, given its limits on size, age, index size and relative
-    /// offsets. Also stops before a batch whose base offset a torn write could falsify unnoticed.
-    fn count_fitting(&self, writer: &Writer, config: &LogConfig, batches: &[Batch<'_>]) -> usize {
+    /// Counts how many of the leading batches can go into the active segment, given its limits on size, age, index size and relative offsets. Also stops before a batch whose base offset a torn write could falsify unnoticed.
+    fn count_fitting_batches(
+        &self,
+        writer: &LogWriter,
+        config: &LogConfig,
+        batches: &[Batch<'_>],
+    ) -> usize {
         if writer.active.index_is_full(config.segment_index_bytes) {
             return 0;
         }
 
-        let extent = writer.active.extent();
-        let mut position = u64::from(extent.size);
-        let mut end = extent.next;
+        let segment_end = writer.active.extent();
+        let mut position = u64::from(segment_end.size);
+        let mut previous_end = segment_end.next;
         let fits = |batch: &&Batch<'_>| {
             let header = &batch.header;
-            let is_possible = !is_confusable(position, end, header.base_offset);
+            let is_safe_position =
+                !could_tear_base_offset(position, previous_end, header.base_offset);
             position += u64::try_from(batch.bytes.len()).unwrap_or(u64::MAX);
-            end = header.next_offset();
-            is_possible
+            previous_end = header.next_offset();
+            is_safe_position
                 && position <= u64::from(segment_bytes_max(config))
                 && header.last_offset() - writer.active.base <= i64::from(i32::MAX)
-                && !self.is_old(writer, config, Some(header.max_timestamp))
+                && !self.exceeds_segment_ms(writer, config, Some(header.max_timestamp))
         };
         batches.iter().take_while(fits).count()
     }
 }
 
-/// Checks everything about copied batches that does not depend on the log.
-fn check(bytes: &[u8]) -> Result<SmallVec<[Batch<'_>; 4]>, AppendError> {
-    let mut checked: SmallVec<[Batch<'_>; 4]> = SmallVec::new();
+/// Parses the batches that a follower has fetched, and checks everything that does not depend on its log: checksums, sizes, record counts and increasing offsets. Compaction may have left gaps and empty batches.
+fn validate_replicated_batches(bytes: &[u8]) -> Result<SmallVec<[Batch<'_>; 4]>, AppendError> {
+    let mut valid_batches: SmallVec<[Batch<'_>; 4]> = SmallVec::new();
     for batch in batches(bytes) {
         let batch = batch?;
         batch.check_crc()?;
@@ -206,30 +210,30 @@ fn check(bytes: &[u8]) -> Result<SmallVec<[Batch<'_>; 4]>, AppendError> {
             )));
         }
 
-        let end = checked.last().map_or(Offset::ZERO, |before| before.header.next_offset());
-        if header.base_offset < end || header.next_offset() == Offset::MAX {
+        let previous_end =
+            valid_batches.last().map_or(Offset::ZERO, |previous| previous.header.next_offset());
+        if header.base_offset < previous_end || header.next_offset() == Offset::MAX {
             return Err(AppendError::invalid(format!(
-                "the batch at offset {} follows one that ends at {end}",
+                "the batch at offset {} follows one that ends at {previous_end}",
                 header.base_offset
             )));
         }
 
-        if !checked.is_empty() {
-            check_gap(header, end)?;
+        if !valid_batches.is_empty() {
+            check_gap(header, previous_end)?;
         }
-        checked.push(batch);
+        valid_batches.push(batch);
     }
-    Ok(checked)
+    Ok(valid_batches)
 }
 
-/// Fails if a segment that begins at `end` could not hold the batch. A compacted segment keeps its
-/// last batch, so the leader's log has no such gap.
-fn check_gap(header: &BatchHeader, end: Offset) -> Result<(), AppendError> {
-    if header.last_offset() - end <= i64::from(i32::MAX) {
+/// Fails if the batch is so far after `previous_end` that a segment beginning there could not hold its offsets as 32-bit relative ones. A compacted segment keeps its last batch, so the leader's log has no such gap.
+fn check_gap(header: &BatchHeader, previous_end: Offset) -> Result<(), AppendError> {
+    if header.last_offset() - previous_end <= i64::from(i32::MAX) {
         return Ok(());
     }
     Err(AppendError::invalid(format!(
-        "the batch at offset {} is too far from the previous one, which ends at {end}",
+        "the batch at offset {} is too far from the previous one, which ends at {previous_end}",
         header.base_offset
     )))
 }
@@ -239,11 +243,12 @@ fn check_gap(header: &BatchHeader, end: Offset) -> Result<(), AppendError> {
 /// The checksum does not cover the base offset. If the end of a sector splits it, a crash may lose
 /// its first bytes and keep the rest of the batch. The result is a lower offset, which a gap may
 /// hide.
-fn is_confusable(position: u64, end: Offset, base: Offset) -> bool {
-    let in_first_sector = SECTOR_BYTES - position % SECTOR_BYTES;
-    let lost_bits = u32::try_from(in_first_sector * 8).ok().filter(|bits| *bits < i64::BITS);
-    let torn = lost_bits.map_or(base.0, |bits| base.0 & (u64::MAX >> bits).cast_signed());
-    torn != base.0 && torn >= end.0
+fn could_tear_base_offset(position: u64, previous_end: Offset, base_offset: Offset) -> bool {
+    let bytes_in_first_sector = SECTOR_BYTES - position % SECTOR_BYTES;
+    let lost_bits = u32::try_from(bytes_in_first_sector * 8).ok().filter(|bits| *bits < i64::BITS);
+    let torn_offset =
+        lost_bits.map_or(base_offset.0, |bits| base_offset.0 & (u64::MAX >> bits).cast_signed());
+    torn_offset != base_offset.0 && torn_offset >= previous_end.0
 }
 
 #[cfg(test)]

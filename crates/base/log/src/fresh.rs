@@ -19,9 +19,9 @@ use env::{Clock, File};
 use parking_lot::Mutex;
 
 /// The appends of this long a time form a generation, and expire together.
-const GENERATION: Duration = Duration::from_secs(1);
+const GENERATION_DURATION: Duration = Duration::from_secs(1);
 /// How long after its first append a generation expires.
-pub(crate) const FRESH_FOR: Duration = GENERATION.saturating_mul(2);
+pub(crate) const FRESH_FOR: Duration = GENERATION_DURATION.saturating_mul(2);
 
 /// The fresh end of one segment.
 #[derive(Debug, Default)]
@@ -34,40 +34,53 @@ struct Generations {
     clock: Arc<dyn Clock>,
 }
 
-/// Everything from `position` on was written at `began` or later.
+/// Everything from `position` on was written at `started_at` or later.
 #[derive(Clone, Copy, Debug)]
 struct Generation {
     position: u64,
-    began: Duration,
+    started_at: Duration,
 }
 
 impl Freshness {
-    /// Records an append at `position`. Call this before the write, which may be slow.
+    /// Records an append at `position`. For one to two seconds, its bytes count as fresh: they are still in the page cache, and are served without verifying their checksum. Appends are grouped into generations of one second, of which the last two are kept. Call this before the write, which may be slow.
     pub fn record_append(&self, position: u32, clock: &Arc<dyn Clock>) {
-        let next = Generation { position: position.into(), began: clock.monotonic() };
+        let generation = Generation { position: position.into(), started_at: clock.monotonic() };
         match &mut *self.0.lock() {
-            Some(current) if next.began < current.newer.began + GENERATION => {}
-            Some(current) => current.older = std::mem::replace(&mut current.newer, next),
-            none => *none = Some(Generations { older: next, newer: next, clock: clock.clone() }),
+            Some(generations)
+                if generation.started_at < generations.newer.started_at + GENERATION_DURATION => {}
+            Some(generations) => {
+                generations.older = std::mem::replace(&mut generations.newer, generation);
+            }
+            empty => {
+                *empty = Some(Generations {
+                    older: generation,
+                    newer: generation,
+                    clock: clock.clone(),
+                });
+            }
         }
     }
 
     /// Whether everything from `position` on is fresh.
+    #[deprecated = "RN:pub:4185689:covers:is_fresh_from"]
     pub fn covers(&self, position: u64) -> bool {
         self.start().is_some_and(|start| start <= position)
     }
 
-    /// The position of the first fresh byte, if there is one.
+    /// The position from which the segment's bytes are fresh: written so recently that they are still in the page cache and need no verification. `None` if no byte is.
+    #[deprecated = "RN:pub:2519450:start:start_position"]
     pub fn start(&self) -> Option<u64> {
         let generations = self.0.lock();
         let Generations { older, newer, clock } = generations.as_ref()?;
         let now = clock.monotonic();
-        let oldest = [older, newer].into_iter().find(|it| now < it.began + FRESH_FOR)?;
+        let oldest = [older, newer]
+            .into_iter()
+            .find(|generation| now < generation.started_at + FRESH_FOR)?;
         Some(oldest.position)
     }
 
     /// Records that a read which ends at `end` missed the page cache. The kernel loads whole pages.
-    fn record_miss(&self, end: u64) {
+    fn record_cache_miss(&self, end: u64) {
         let loaded_end = end.next_multiple_of(PAGE_BYTES as u64);
         if self.start().is_some_and(|start| start < loaded_end) {
             self.revoke();
@@ -88,23 +101,25 @@ pub(crate) struct WatchedFile {
 }
 
 impl File for WatchedFile {
+    /// Tries the page cache first, so that a miss is noticed and the bytes lose their exemption from verification.
     fn read_at(&self, bytes: &mut [u8], position: u64) -> io::Result<usize> {
         // The first attempt also turns off read-ahead, which would load pages unnoticed.
         match self.read_in_memory_at(bytes, position) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 self.file.read_at(bytes, position)
             }
-            read => read,
+            result => result,
         }
     }
 
+    /// Reads only from the page cache. After a miss, the kernel may load the pages from the disk, so recently written bytes there have to be verified again.
     fn read_in_memory_at(&self, bytes: &mut [u8], position: u64) -> io::Result<usize> {
-        let read = self.file.read_in_memory_at(bytes, position);
-        let is_complete = read.as_ref().is_ok_and(|count| *count == bytes.len());
+        let result = self.file.read_in_memory_at(bytes, position);
+        let is_complete = result.as_ref().is_ok_and(|count| *count == bytes.len());
         if !is_complete {
-            self.freshness.record_miss(position + bytes.len() as u64);
+            self.freshness.record_cache_miss(position + bytes.len() as u64);
         }
-        read
+        result
     }
 
     fn read_uncached(&self, bytes: &mut [u8], position: u64) -> io::Result<usize> {

@@ -12,58 +12,64 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use env::{Disk, File};
 
 /// The limit on unsynced sealed files that stay open is the limit on open logs divided by this.
-const SEALED_PART: usize = 6;
+const SEALED_FILES_DIVISOR: usize = 6;
 
 /// The state shared by the logs of a log directory.
 #[derive(Debug, Default)]
-pub(crate) struct Handles {
+pub(crate) struct FileHandleBudget {
     /// Counts how many logs were opened. Serves as the log directory's clock.
-    openings: AtomicU64,
+    open_counter: AtomicU64,
     /// Its reference count is one more than the number of sealed files held open.
-    sealed: Arc<()>,
+    sealed_file_counter: Arc<()>,
     /// The number of other log directories in this process.
-    others: AtomicUsize,
+    other_log_dirs: AtomicUsize,
 }
 
 /// An open file that was written but not synced.
 #[derive(Debug)]
-pub(crate) struct HeldFile {
+pub(crate) struct UnsyncedFile {
     pub file: Arc<dyn File>,
-    /// Counts this file in [`Handles::sealed`]. `None` if the file is not counted.
-    _place: Option<Arc<()>>,
+    /// Counts this file in [`FileHandleBudget::sealed_file_counter`]. `None` if the file is not counted.
+    _permit: Option<Arc<()>>,
 }
 
-impl From<Arc<dyn File>> for HeldFile {
-    fn from(file: Arc<dyn File>) -> HeldFile {
-        HeldFile { file, _place: None }
+impl From<Arc<dyn File>> for UnsyncedFile {
+    fn from(file: Arc<dyn File>) -> UnsyncedFile {
+        UnsyncedFile { file, _permit: None }
     }
 }
 
-impl Handles {
+impl FileHandleBudget {
     /// Counts one more opened log.
+    #[deprecated = "RN:pub:6773822:count_opening:record_log_opened"]
     pub fn count_opening(&self) {
-        self.openings.fetch_add(1, Ordering::Relaxed);
+        self.open_counter.fetch_add(1, Ordering::Relaxed);
     }
 
     /// The current time on the log directory's clock, for finding the least recently used logs.
+    #[deprecated = "RN:pub:6151160:now:lru_clock"]
     pub fn now(&self) -> u64 {
-        self.openings.load(Ordering::Relaxed)
+        self.open_counter.load(Ordering::Relaxed)
     }
 
     /// Sets the number of log directories in this process. They share the limit on open files.
+    #[deprecated = "RN:pub:381403:share:set_log_dir_count"]
     pub fn share(&self, log_dirs: usize) {
-        self.others.store(log_dirs.saturating_sub(1), Ordering::Relaxed);
+        self.other_log_dirs.store(log_dirs.saturating_sub(1), Ordering::Relaxed);
     }
 
     /// The maximum number of open logs.
+    #[deprecated = "RN:pub:1858997:open_max:open_logs_max"]
     pub fn open_max(&self, disk: &dyn Disk) -> usize {
-        disk.handles_max() / (self.others.load(Ordering::Relaxed) + 1)
+        disk.handles_max() / (self.other_log_dirs.load(Ordering::Relaxed) + 1)
     }
 
     /// Keeps a sealed file open until it is synced. Returns `None` if too many are open.
-    pub fn hold(&self, file: Arc<dyn File>, disk: &dyn Disk) -> Option<HeldFile> {
-        let counter = self.sealed.clone();
-        (Arc::strong_count(&counter) <= 2 + self.open_max(disk) / SEALED_PART)
-            .then(|| HeldFile { file, _place: Some(counter) })
+    #[deprecated = "RN:pub:6943260:hold:try_keep_open"]
+    pub fn hold(&self, file: Arc<dyn File>, disk: &dyn Disk) -> Option<UnsyncedFile> {
+        let counter = self.sealed_file_counter.clone();
+        // Two references are not other files: the field itself and this clone.
+        (Arc::strong_count(&counter) <= 2 + self.open_max(disk) / SEALED_FILES_DIVISOR)
+            .then(|| UnsyncedFile { file, _permit: Some(counter) })
     }
 }

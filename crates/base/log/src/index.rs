@@ -3,8 +3,8 @@
 //! Both are only hints for where to start reading. An entry of the offset index holds the *last*
 //! offset of a batch and the position at which the batch begins. An entry of the time index holds
 //! the highest timestamp so far and the last offset of the batch with that timestamp. Offsets are
-//! relative to the segment's base offset. Entries strictly increase, and [`Index::decode`] insists
-//! on that: it refuses a file that a crash has torn, and the index is then rebuilt from the
+//! relative to the segment's base offset. Entries strictly increase, and [`SegmentIndex::decode`] insists
+//! on that: it rejects a file that a crash has torn, and the index is then rebuilt from the
 //! records.
 
 use records::{Offset, Timestamp};
@@ -18,6 +18,7 @@ pub(crate) const TIME_ENTRY_LEN: usize = 12;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct OffsetEntry {
     /// Last offset of the batch, relative to the base offset of the segment.
+    #[deprecated = "RN:pub:621384:relative:relative_offset"]
     pub relative: u32,
     /// Where the batch begins.
     pub position: u32,
@@ -29,64 +30,70 @@ pub(crate) struct TimeEntry {
     /// The highest timestamp of the segment so far.
     pub timestamp: Timestamp,
     /// Last offset of the batch with that timestamp, relative to the base offset of the segment.
+    #[deprecated = "RN:pub:1752390:relative:relative_offset"]
     pub relative: u32,
 }
 
 /// Both indexes of a segment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Index {
+pub(crate) struct SegmentIndex {
     /// By offset.
     pub offsets: Vec<OffsetEntry>,
     /// By time.
     pub times: Vec<TimeEntry>,
 }
 
-impl Index {
-    /// Adds a batch. Ignores one that does not come after the last entry.
-    pub fn push_offset(&mut self, relative: u32, position: u32) {
-        let after = self.offsets.last();
-        if after.is_none_or(|last| relative > last.relative && position > last.position) {
-            self.offsets.push(OffsetEntry { relative, position });
+impl SegmentIndex {
+    /// Adds an offset index entry for a batch. Ignores one that does not come after the last entry, because entries must strictly increase.
+    pub fn push_offset(&mut self, relative_offset: u32, position: u32) {
+        let last_entry = self.offsets.last();
+        if last_entry.is_none_or(|last| relative_offset > last.relative && position > last.position)
+        {
+            self.offsets.push(OffsetEntry { relative: relative_offset, position });
         }
     }
 
-    /// Adds a timestamp if it is greater than the last entry.
-    pub fn push_time(&mut self, timestamp: Timestamp, relative: u32) {
-        let after = self.times.last();
-        if after.is_none_or(|last| timestamp > last.timestamp && relative >= last.relative) {
-            self.times.push(TimeEntry { timestamp, relative });
+    /// Adds a time index entry if its timestamp is greater than that of the last entry.
+    pub fn push_time(&mut self, timestamp: Timestamp, relative_offset: u32) {
+        let last_entry = self.times.last();
+        if last_entry
+            .is_none_or(|last| timestamp > last.timestamp && relative_offset >= last.relative)
+        {
+            self.times.push(TimeEntry { timestamp, relative: relative_offset });
         }
     }
 
-    /// The last entry at or before `relative`. A walk that starts there finds the batch with that
-    /// offset.
+    /// The last entry at or before `relative_offset`. A walk that starts there finds the batch with that offset.
     #[must_use]
-    pub fn entry_at(&self, relative: u32) -> Option<OffsetEntry> {
-        let count = self.offsets.partition_point(|entry| entry.relative <= relative);
-        self.before(count)
+    #[deprecated = "RN:pub:2659132:entry_at:floor_entry"]
+    pub fn entry_at(&self, relative_offset: u32) -> Option<OffsetEntry> {
+        let count = self.offsets.partition_point(|entry| entry.relative <= relative_offset);
+        self.last_of_first(count)
     }
 
-    /// The last entry whose batch ends before `relative` and begins at or before `position`.
+    /// The last entry whose batch ends before `relative_offset` and begins at or before `position`.
     #[must_use]
-    pub fn last_within(&self, relative: u32, position: u32) -> Option<OffsetEntry> {
-        let count = self
-            .offsets
-            .partition_point(|entry| entry.relative < relative && entry.position <= position);
-        self.before(count)
+    #[deprecated = "RN:pub:6726335:last_within:last_entry_before"]
+    pub fn last_within(&self, relative_offset: u32, position: u32) -> Option<OffsetEntry> {
+        let count = self.offsets.partition_point(|entry| {
+            entry.relative < relative_offset && entry.position <= position
+        });
+        self.last_of_first(count)
     }
 
-    fn before(&self, count: usize) -> Option<OffsetEntry> {
+    fn last_of_first(&self, count: usize) -> Option<OffsetEntry> {
         count.checked_sub(1).and_then(|last| self.offsets.get(last)).copied()
     }
 
     /// The last entry with a lower timestamp. No batch up to the one that it names reaches `timestamp`.
     #[must_use]
+    #[deprecated = "RN:pub:9534243:time_before:time_entry_before"]
     pub fn time_before(&self, timestamp: Timestamp) -> Option<TimeEntry> {
         let count = self.times.partition_point(|entry| entry.timestamp < timestamp);
         count.checked_sub(1).and_then(|last| self.times.get(last)).copied()
     }
 
-    /// The contents of the `.index` and the `.timeindex` file.
+    /// Returns the contents of the `.index` and the `.timeindex` file, in that order and in Kafka's format.
     #[must_use]
     pub fn encode(&self) -> (Vec<u8>, Vec<u8>) {
         let mut offsets = Vec::with_capacity(self.offsets.len() * OFFSET_ENTRY_LEN);
@@ -103,15 +110,15 @@ impl Index {
         (offsets, times)
     }
 
-    /// Parses both files of a segment with `size` bytes. Returns `None` if they are not valid.
+    /// Parses the `.index` and `.timeindex` files of a segment with `segment_size` bytes. Returns `None` if their entries are incomplete, do not increase or point beyond the segment, as after a torn write.
     #[must_use]
-    pub fn decode(offsets: &[u8], times: &[u8], size: u32) -> Option<Index> {
-        let mut index = Index::default();
+    pub fn decode(offsets: &[u8], times: &[u8], segment_size: u32) -> Option<SegmentIndex> {
+        let mut index = SegmentIndex::default();
         for entry in offset_entries(offsets)? {
             let increases = index.offsets.last().is_none_or(|last| {
                 entry.relative > last.relative && entry.position > last.position
             });
-            if !increases || entry.position >= size {
+            if !increases || entry.position >= segment_size {
                 return None;
             }
             index.offsets.push(entry);
@@ -132,13 +139,13 @@ impl Index {
 
 /// The checksum of both index files, which is stored elsewhere because the files have none of their
 /// own.
-pub(crate) fn checksum(base: Offset, offsets: &[u8], times: &[u8]) -> u32 {
+pub(crate) fn checksum(base_offset: Offset, offsets: &[u8], times: &[u8]) -> u32 {
     let len = u64::try_from(offsets.len()).unwrap_or(u64::MAX);
-    let parts = [&base.0.to_be_bytes()[..], &len.to_be_bytes(), offsets, times];
+    let parts = [&base_offset.0.to_be_bytes()[..], &len.to_be_bytes(), offsets, times];
     records::crc::crc32c(&parts.concat())
 }
 
-/// The entries of an `.index` file, unchecked. `None` if the file ends inside an entry.
+/// The entries of an `.index` file, unchecked: each is a relative offset and a position of four bytes. `None` if the file ends inside an entry.
 pub(crate) fn offset_entries(bytes: &[u8]) -> Option<impl Iterator<Item = OffsetEntry> + '_> {
     let (entries, rest) = bytes.as_chunks::<OFFSET_ENTRY_LEN>();
     rest.is_empty().then(|| {
@@ -149,7 +156,7 @@ pub(crate) fn offset_entries(bytes: &[u8]) -> Option<impl Iterator<Item = Offset
     })
 }
 
-/// The entries of a `.timeindex` file, unchecked. `None` if the file ends inside an entry.
+/// The entries of a `.timeindex` file, unchecked: each is a timestamp of eight bytes and a relative offset of four. `None` if the file ends inside an entry.
 pub(crate) fn time_entries(bytes: &[u8]) -> Option<impl Iterator<Item = TimeEntry> + '_> {
     let (entries, rest) = bytes.as_chunks::<TIME_ENTRY_LEN>();
     rest.is_empty().then(|| {
@@ -160,10 +167,10 @@ pub(crate) fn time_entries(bytes: &[u8]) -> Option<impl Iterator<Item = TimeEntr
     })
 }
 
-/// The distance from `base` to `offset`, limited to the range of a `u32`.
+/// The distance from `base_offset` to `offset`, limited to the range of a `u32`.
 #[must_use]
-pub(crate) fn relative(base: Offset, offset: Offset) -> u32 {
-    u32::try_from((offset - base).max(0)).unwrap_or(u32::MAX)
+pub(crate) fn to_relative_offset(base_offset: Offset, offset: Offset) -> u32 {
+    u32::try_from((offset - base_offset).max(0)).unwrap_or(u32::MAX)
 }
 
 #[cfg(test)]

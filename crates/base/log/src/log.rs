@@ -5,16 +5,12 @@
 //! `log_start <= log_end` and `synced_end <= durable_end <= log_end`.
 //!
 //! Lock order:
-//! 1. `syncing`: held while syncing or while changing the set of files (retention, truncation,
-//!    close). Code that locks several logs does so in the order of their keys.
+//! 1. `sync_lock`: held while syncing or while changing the set of files (retention, truncation, close). Code that locks several logs does so in the order of their keys.
 //! 2. `writer`: the append lock, held for a write into the page cache, never for a sync.
 //! 3. The locks inside a segment and around the epochs and transactions, held for a few
 //!    instructions.
 //!
-//! Readers take neither of the first two, unless they have rebuilt a list of aborted transactions.
-//! They load the published list of segments, which is always
-//! replaced as a whole, and the extent of a segment, which grows only after the bytes are in the
-//! file.
+//! Readers take neither of the first two, unless they have rebuilt a list of aborted transactions. They load the published list of segments, which is always replaced as a whole, and the end of a segment, which grows only after the bytes are in the file.
 //!
 //! The first failed write or sync fences all logs of the log directory. From then on nobody knows
 //! what is on the disk, so nothing is written and nothing is retried until the logs are opened
@@ -44,40 +40,45 @@ use parking_lot::Mutex;
 use records::{LeaderEpoch, Offset};
 use uuid::Uuid;
 
-use self::suspects::Suspects;
-use self::unsynced::Unsynced;
-use crate::catalogue::{CatalogueEntry, CleanClose, Marks};
+use self::suspects::SuspectSegments;
+use self::unsynced::UnsyncedState;
+use crate::catalogue::{CatalogueEntry, CheckpointOffsets, CleanClose};
 use crate::compact::state::CompactionState;
 use crate::config::{Durability, LogConfig};
-use crate::epochs::OpenEpochs;
+use crate::epochs::SharedEpochCache;
 use crate::error::{self, LogError};
 use crate::files;
-use crate::handles::Handles;
-use crate::journal::joined::JournalHandle;
-use crate::keys::runs::Keys;
+use crate::free_space::FreeSpace;
+use crate::handles::FileHandleBudget;
+use crate::journal::handle::JournalHandle;
+use crate::keys::runs::KeyIndex;
 use crate::names;
 use crate::producers::{ProducerEntry, Producers};
 use crate::quarantine::Quarantine;
-use crate::room::FreeSpace;
 use crate::segment::{Segment, SegmentCache};
-use crate::transactions::state::Transactions;
+use crate::transactions::state::TransactionState;
 
 /// The state that the append lock protects.
 #[derive(Debug)]
-pub(crate) struct Writer {
+pub(crate) struct LogWriter {
+    #[deprecated = "RN:pub:5301660:active:active_segment"]
     pub active: Arc<Segment>,
     pub file: Arc<dyn File>,
     pub producers: Producers,
     /// Everything that is not durable yet.
-    pub unsynced: Unsynced,
+    pub unsynced: UnsyncedState,
     /// The active segment has index files and a producer snapshot up to this position.
+    #[deprecated = "RN:pub:4770232:indexed:indexed_position"]
     pub indexed: u32,
     /// The log end when index files and a snapshot were last written for the whole log, or when
     /// writing them was not worth it.
+    #[deprecated = "RN:pub:3776326:settled:indexed_log_end"]
     pub settled: Option<Offset>,
     /// The offset of a producer snapshot that does not belong to the base offset of any segment.
+    #[deprecated = "RN:pub:5227041:extra_snapshot:extra_snapshot_offset"]
     pub extra_snapshot: Option<Offset>,
-    /// The position up to which blocks of the active file are reserved.
+    /// The position up to which blocks of the active file are preallocated.
+    #[deprecated = "RN:pub:9757105:reserved:preallocated_end"]
     pub reserved: u64,
     /// The timestamp of the first batch in the active segment, and the wall-clock time at which the
     /// segment was created.
@@ -88,16 +89,17 @@ pub(crate) struct Writer {
 /// Deleted segments whose files are removed after a delay.
 #[derive(Debug)]
 pub(crate) struct DeletedSegments {
+    #[deprecated = "RN:pub:2143789:due:delete_at"]
     pub due: std::time::Duration,
     pub segments: Vec<(Arc<Segment>, Vec<PathBuf>)>,
 }
 
-/// Set in [`Log::indexed`] if the lower half holds a checksum.
-const INDEXED: u64 = 1 << 32;
+/// Set in [`Log::index_checksum`] if the lower half holds a checksum.
+const HAS_INDEX_CHECKSUM: u64 = 1 << 32;
 
-/// Encodes the checksum of durable index files for [`Log::indexed`]. `None` becomes 0.
-pub(crate) fn indexed_of(checksum: Option<u32>) -> u64 {
-    checksum.map_or(0, |checksum| INDEXED | u64::from(checksum))
+/// Encodes the checksum of durable index files for [`Log::index_checksum`]. `None` becomes 0.
+pub(crate) fn pack_index_checksum(checksum: Option<u32>) -> u64 {
+    checksum.map_or(0, |checksum| HAS_INDEX_CHECKSUM | u64::from(checksum))
 }
 
 /// One partition on one disk.
@@ -110,48 +112,49 @@ pub struct Log {
     pub(crate) segments: ArcSwap<Vec<Arc<Segment>>>,
     pub(crate) log_start: AtomicI64,
     pub(crate) log_end: AtomicI64,
-    /// The checksum of the active segment's index files together with [`INDEXED`], or 0 if they are
+    /// The checksum of the active segment's index files together with [`HAS_INDEX_CHECKSUM`], or 0 if they are
     /// not durable.
-    pub(crate) indexed: AtomicU64,
+    pub(crate) index_checksum: AtomicU64,
     pub(crate) durable_end: AtomicI64,
     /// Everything before this offset is durable in its segment and no longer needs the journal.
     pub(crate) synced_end: AtomicI64,
-    pub(crate) epochs: OpenEpochs,
-    pub(crate) transactions: Transactions,
-    pub(crate) writer: Mutex<Writer>,
-    pub(crate) syncing: LongLock,
-    pub(crate) warm: Mutex<SegmentCache>,
-    pub(crate) doomed: Mutex<Vec<DeletedSegments>>,
+    pub(crate) epochs: SharedEpochCache,
+    pub(crate) transactions: TransactionState,
+    pub(crate) writer: Mutex<LogWriter>,
+    pub(crate) sync_lock: LongLock,
+    pub(crate) segment_cache: Mutex<SegmentCache>,
+    pub(crate) pending_deletions: Mutex<Vec<DeletedSegments>>,
     /// The error that fenced the log directory. Shared by all its logs.
-    pub(crate) fence: Arc<OnceLock<LogError>>,
+    pub(crate) fatal_error: Arc<OnceLock<LogError>>,
     pub(crate) journal: Option<JournalHandle>,
     /// The free space of the disk. Also shared by all logs of the log directory.
-    pub(crate) room: Option<Arc<FreeSpace>>,
-    pub(crate) closed: AtomicBool,
-    pub(crate) deleted: AtomicBool,
-    /// When the log was last used, in the log directory's time ([`Handles::now`]). 0 if nobody has
-    /// used it since [`Log::is_in_use`] was last called.
-    pub(crate) used: AtomicU64,
-    pub(crate) handles: Arc<Handles>,
+    pub(crate) free_space: Option<Arc<FreeSpace>>,
+    pub(crate) is_closed: AtomicBool,
+    pub(crate) is_deleted: AtomicBool,
+    /// When the log was last used, in the log directory's time ([`FileHandleBudget::now`]). 0 if nobody has
+    /// used it since [`Log::check_and_reset_in_use`] was last called.
+    pub(crate) last_used: AtomicU64,
+    pub(crate) handle_budget: Arc<FileHandleBudget>,
     pub(crate) listener: Mutex<Option<Weak<dyn DurableListener>>>,
-    pub(crate) queued: AtomicBool,
+    pub(crate) is_queued_for_sync: AtomicBool,
     pub(crate) compaction: CompactionState,
-    pub(crate) keys: Keys,
-    /// The damaged ranges, which almost no log has. Changed under `syncing`.
+    pub(crate) key_index: KeyIndex,
+    /// The damaged ranges, which almost no log has. Changed under `sync_lock`.
     pub(crate) quarantine: ArcSwapOption<Quarantine>,
     /// Reads report segments here when they find damage.
-    pub(crate) suspects: Option<Arc<Suspects>>,
+    pub(crate) suspect_segments: Option<Arc<SuspectSegments>>,
     /// The quarantined ranges when the log last replayed its batches, at its opening or a truncation. Its producer and transaction
     /// state may lack what the batches in those ranges say.
-    pub(crate) replayed_with: ArcSwapOption<Quarantine>,
-    /// See [`Log::is_start_decided`].
-    pub(crate) is_start_decided: AtomicBool,
+    pub(crate) quarantine_at_replay: ArcSwapOption<Quarantine>,
+    /// See [`Log::is_start_explicit`].
+    pub(crate) is_start_explicit: AtomicBool,
 }
 
-impl Writer {
-    /// Continues in another segment, or in the same segment with different content.
-    pub fn switch_to(&mut self, active: Arc<Segment>, file: Arc<dyn File>) {
-        self.active = active;
+impl LogWriter {
+    /// Makes `active_segment` the one that takes appends: another segment, or the same one with different content. Resets what was known about the previous one.
+    #[deprecated = "RN:pub:6944641:switch_to:switch_segment"]
+    pub fn switch_to(&mut self, active_segment: Arc<Segment>, file: Arc<dyn File>) {
+        self.active = active_segment;
         self.file = file;
         self.reserved = 0;
         self.indexed = 0;
@@ -206,17 +209,16 @@ impl Log {
         self.config.store(config.into());
     }
 
-    /// Whether the last append must be synced before it is acknowledged. This is always true for
-    /// `fsync` logs. It is true for a relaxed log if one of its limits on unsynced records is
-    /// reached, so a loss of power never takes `flush_messages` acknowledged records from it.
+    /// Whether the last append must be synced before it is acknowledged. This is always true with `durability=fsync`. It is true for a relaxed log if one of its limits on unsynced records is reached, so a loss of power never takes `flush.messages` acknowledged records from it.
     #[must_use]
+    #[deprecated = "RN:pub:1043346:acknowledges_synced:requires_sync_before_ack"]
     pub fn acknowledges_synced(&self) -> bool {
         let config = self.config.load();
-        let unsynced = || u64::try_from(self.log_end() - self.durable_end()).unwrap_or(0);
+        let unsynced_records = || u64::try_from(self.log_end() - self.durable_end()).unwrap_or(0);
         match config.durability {
             Durability::Fsync => true,
             Durability::Relaxed => {
-                config.flush_ms == Some(0) || unsynced() >= config.flush_messages
+                config.flush_ms == Some(0) || unsynced_records() >= config.flush_messages
             }
         }
     }
@@ -227,47 +229,56 @@ impl Log {
         self.segments.load().iter().map(|segment| u64::from(segment.extent().size)).sum()
     }
 
-    /// The size in bytes of the segments that begin at these offsets.
+    /// The size in bytes of the segments whose base offsets are in `base_offsets`.
     #[must_use]
-    pub fn size_of_segments(&self, bases: std::ops::Range<Offset>) -> u64 {
+    pub fn size_of_segments(&self, base_offsets: std::ops::Range<Offset>) -> u64 {
         let segments = self.segments.load();
         segments
             .iter()
-            .filter(|it| bases.contains(&it.base))
-            .map(|it| u64::from(it.extent().size))
+            .filter(|segment| base_offsets.contains(&segment.base))
+            .map(|segment| u64::from(segment.extent().size))
             .sum()
     }
 
     /// The size in bytes of the segments that a log start of `start` would free.
     #[must_use]
     pub fn size_below(&self, start: Offset) -> u64 {
-        let first_kept = self.segments.load().iter().map(|it| it.base).rfind(|base| *base <= start);
-        self.size_of_segments(Offset::ZERO..first_kept.unwrap_or_default())
+        let first_retained = self
+            .segments
+            .load()
+            .iter()
+            .map(|segment| segment.base)
+            .rfind(|base_offset| *base_offset <= start);
+        self.size_of_segments(Offset::ZERO..first_retained.unwrap_or_default())
     }
 
-    /// The highest base offset from which the segments have at least `bytes`. Retention by size would keep those.
+    /// The highest base offset from which the segments have at least `bytes` together. Retention by size would keep those. Zero if the whole log is smaller.
     #[must_use]
+    #[deprecated = "RN:pub:9484598:start_of_last:start_offset_retaining"]
     pub fn start_of_last(&self, bytes: u64) -> Offset {
         let mut size = 0;
         let segments = self.segments.load();
-        let first_kept = segments.iter().rfind(|segment| {
+        for segment in segments.iter().rev() {
             size += u64::from(segment.extent().size);
-            size >= bytes
-        });
-        first_kept.map_or(Offset::ZERO, |segment| segment.base)
+            if size >= bytes {
+                return segment.base;
+            }
+        }
+        Offset::ZERO
     }
 
     /// The base offset of the active segment.
     #[must_use]
+    #[deprecated = "RN:pub:1871783:active_segment:active_base_offset"]
     pub fn active_segment(&self) -> Offset {
         self.segments.load().last().map_or(Offset::ZERO, |segment| segment.base)
     }
 
     /// Whether a segment is still part of the log.
     pub(crate) fn has_segment(&self, segment: &Arc<Segment>) -> bool {
-        let all = self.segments.load();
-        let found = all.get(all.partition_point(|other| other.base < segment.base));
-        found.is_some_and(|found| Arc::ptr_eq(found, segment))
+        let segments = self.segments.load();
+        let candidate = segments.get(segments.partition_point(|other| other.base < segment.base));
+        candidate.is_some_and(|candidate| Arc::ptr_eq(candidate, segment))
     }
 
     /// The number of segments.
@@ -283,11 +294,12 @@ impl Log {
 
     /// The failure that fenced the log, if there was one. Nothing has been written since.
     #[must_use]
+    #[deprecated = "RN:pub:1722827:fenced:fatal_error"]
     pub fn fenced(&self) -> Option<&LogError> {
-        self.fence.get()
+        self.fatal_error.get()
     }
 
-    /// The oldest remembered batch of a producer, if that has this epoch.
+    /// The oldest of the few batches that the log remembers of an idempotent producer. `None` if the producer is unknown, or has another epoch.
     #[must_use]
     pub fn first_batch_of(
         &self,
@@ -313,18 +325,19 @@ impl Log {
     /// Whether the log has the state of this producer.
     #[must_use]
     pub fn knows_producer(&self, id: records::ProducerId) -> bool {
-        self.writer.lock().producers.knows(id)
+        self.writer.lock().producers.contains(id)
     }
 
-    /// Forgets producers that have not written for longer than the expiration time.
+    /// Forgets producers that have not written for longer than `producer.id.expiration.ms`.
     pub fn expire_producers(&self) {
-        let after = self.config.load().producer_id_expiration_ms;
-        let now = self.env.clock.wall_ms();
+        let expiration_ms = self.config.load().producer_id_expiration_ms;
+        let now_ms = self.env.clock.wall_ms();
         let mut writer = self.writer.lock();
+        // Their markers stay in the log, and the producer state may no longer show that.
         if writer.producers.has_ended_transactions() {
             self.transactions.has_expired_markers.store(true, Ordering::Release);
         }
-        writer.producers.expire(now, after);
+        writer.producers.expire(now_ms, expiration_ms);
     }
 
     /// The oldest leader epoch that the log knows.
@@ -341,6 +354,7 @@ impl Log {
 
     /// The leader epoch of the record at `offset`.
     #[must_use]
+    #[deprecated = "RN:pub:9124610:epoch_of:epoch_for_offset"]
     pub fn epoch_of(&self, offset: Offset) -> Option<LeaderEpoch> {
         self.epochs.read().of(offset)
     }
@@ -348,6 +362,7 @@ impl Log {
     /// The greatest epoch that is not above `epoch`, and its end offset. Returns `None` if `epoch`
     /// is newer than all known epochs, or if there are none.
     #[must_use]
+    #[deprecated = "RN:pub:9612292:end_of_epoch:end_offset_for_epoch"]
     pub fn end_of_epoch(&self, epoch: LeaderEpoch) -> Option<(LeaderEpoch, Offset)> {
         self.epochs.read().end_of(epoch, self.log_end())
     }
@@ -357,61 +372,69 @@ impl Log {
     /// closed. That is fine, because whoever opens the log again starts a new epoch there anyway.
     pub fn begin_epoch(&self, epoch: LeaderEpoch) -> Result<(), LogError> {
         let mut writer = self.writer.lock();
-        self.check_open()?;
+        self.ensure_writable()?;
         writer.producers.enter_era(epoch);
         self.epochs.assign(epoch, self.log_end());
         Ok(())
     }
 
     /// The log start, recovery point and durable end, which a restart needs.
-    pub(crate) fn marks(&self) -> Marks {
+    pub(crate) fn checkpoint_offsets(&self) -> CheckpointOffsets {
         // A truncation may be lowering both, the durable end first.
         let synced_end = self.synced_end();
         let durable_end = self.durable_end();
         let recovery_point = synced_end.min(durable_end);
-        Marks { log_start: self.log_start(), recovery_point, durable_end }
+        CheckpointOffsets { log_start: self.log_start(), recovery_point, durable_end }
     }
 
-    /// The log's entry for the catalogue.
-    pub(crate) fn listed(&self, rest: Option<CleanClose>) -> CatalogueEntry {
-        let index = self.indexed.load(Ordering::Acquire);
-        let index = (index & INDEXED != 0).then(|| u32::try_from(index & !INDEXED).unwrap_or(0));
-        // Read the marks before the epochs. Then the list contains the epochs of all records before
-        // the recovery point.
-        let marks = self.marks();
-        let epochs_to = marks.recovery_point;
-        let epochs = Some(self.epochs.read().listed(epochs_to));
+    /// Builds the log's entry for the catalogue, the file with the state of all partitions in the log directory. `clean_close` is `None` while the log is open.
+    pub(crate) fn catalogue_entry(&self, clean_close: Option<CleanClose>) -> CatalogueEntry {
+        let packed = self.index_checksum.load(Ordering::Acquire);
+        let index_checksum = (packed & HAS_INDEX_CHECKSUM != 0)
+            .then(|| u32::try_from(packed & !HAS_INDEX_CHECKSUM).unwrap_or(0));
+        // Read the offsets before the epochs. Then the list contains the epochs of all records before the recovery point.
+        let offsets = self.checkpoint_offsets();
+        let epochs_valid_end = offsets.recovery_point;
+        let epochs = Some(self.epochs.read().to_stored(epochs_valid_end));
         let is_damaged = self.quarantine.load().is_some();
-        CatalogueEntry { marks, rest, index, epochs, epochs_to, is_damaged }
+        CatalogueEntry {
+            marks: offsets,
+            rest: clean_close,
+            index: index_checksum,
+            epochs,
+            epochs_to: epochs_valid_end,
+            is_damaged,
+        }
     }
 
     /// Sets the checksum of the active segment's durable index files. `None` if there are none.
-    pub(crate) fn set_indexed(&self, checksum: Option<u32>) {
-        self.indexed.store(indexed_of(checksum), Ordering::Release);
+    pub(crate) fn set_index_checksum(&self, checksum: Option<u32>) {
+        self.index_checksum.store(pack_index_checksum(checksum), Ordering::Release);
     }
 
-    /// Whether the log must stay open: it was used since the last call, or has work to do such as retention. Clears the mark of use.
-    pub(crate) fn is_in_use(&self) -> bool {
-        self.used.swap(0, Ordering::AcqRel) > 0
-            || !self.doomed.lock().is_empty()
+    /// Whether the log must not be closed as idle: it was used since the last call, or has work to do such as retention. Resets the record of its last use.
+    pub(crate) fn check_and_reset_in_use(&self) -> bool {
+        let was_used = self.last_used.swap(0, Ordering::AcqRel) > 0;
+        was_used
+            || !self.pending_deletions.lock().is_empty()
             || self.compaction.is_running()
             || self.awaits_indexing()
             // Only an open log reports that a transaction holds its readers back.
             || self.first_open_transaction().is_some()
-            || self.has_deletable()
+            || self.has_retention_work()
     }
 
     /// Whether the log was closed or deleted. It has to be opened again before it can be used.
     #[must_use]
     pub fn is_closed(&self) -> bool {
-        self.closed.load(Ordering::Acquire)
+        self.is_closed.load(Ordering::Acquire)
     }
 
     /// Marks the log as used, so that it is not closed as idle.
     pub fn touch(&self) {
-        let now = self.handles.now();
-        if self.used.load(Ordering::Relaxed) != now {
-            self.used.store(now, Ordering::Relaxed);
+        let now = self.handle_budget.now();
+        if self.last_used.load(Ordering::Relaxed) != now {
+            self.last_used.store(now, Ordering::Relaxed);
         }
     }
 
@@ -419,66 +442,70 @@ impl Log {
     /// anyone who opens the partition again immediately finds it gone.
     pub fn delete(&self) -> Result<(), LogError> {
         self.close_for_deletion();
-        if let Some(joined) = &self.journal {
-            joined.forget(Offset::MAX)?;
+        // First, so that a replay of the write-ahead journal after a crash does not bring the partition back.
+        if let Some(journal_handle) = &self.journal {
+            journal_handle.forget(Offset::MAX)?;
         }
 
-        let doomed = rename_for_deletion(&self.env, &self.dir)?;
-        self.note_moved_to(&doomed);
+        let renamed_dir = rename_for_deletion(&self.env, &self.dir)?;
+        self.update_dir_path(&renamed_dir);
         if let Some(parent) = self.dir.parent() {
             files::sync_dir(&*self.env.disk, parent)?;
         }
 
-        let removed = self.env.disk.remove_dir_all(&doomed);
-        removed.map_err(|error| LogError::io(&doomed, "remove", error))
+        let removed = self.env.disk.remove_dir_all(&renamed_dir);
+        removed.map_err(|error| LogError::io(&renamed_dir, "remove", error))
     }
 
     /// Closes a log that is about to be deleted.
     pub(crate) fn close_for_deletion(&self) {
-        let _one_at_a_time = self.syncing.lock();
+        let _guard = self.sync_lock.lock();
         let _writer = self.writer.lock();
-        self.closed.store(true, Ordering::Release);
-        self.deleted.store(true, Ordering::Release);
+        self.is_closed.store(true, Ordering::Release);
+        self.is_deleted.store(true, Ordering::Release);
     }
 
     /// Updates the paths after the partition directory of a deleted log was renamed. Otherwise a
     /// remaining reader could open a file of a new topic that has the old name.
-    pub(crate) fn note_moved_to(&self, dir: &Path) {
+    pub(crate) fn update_dir_path(&self, dir: &Path) {
         for segment in self.segments.load().iter() {
             segment.note_moved_to(dir);
         }
-        let doomed = self.doomed.lock();
-        doomed.iter().flat_map(|doomed| &doomed.segments).for_each(|(it, _)| it.note_moved_to(dir));
+        let pending_deletions = self.pending_deletions.lock();
+        for (segment, _) in pending_deletions.iter().flat_map(|deleted| &deleted.segments) {
+            segment.note_moved_to(dir);
+        }
     }
 
     pub(crate) fn is_deleted(&self) -> bool {
-        self.deleted.load(Ordering::Acquire)
+        self.is_deleted.load(Ordering::Acquire)
     }
 
     /// Tells the listener that the log was closed because it was idle.
-    pub(crate) fn notify_rested(&self) {
+    pub(crate) fn notify_idle_close(&self) {
         let listener = self.listener.lock().as_ref().and_then(Weak::upgrade);
         if let Some(listener) = listener {
             listener.rested(self);
         }
     }
 
-    fn check_fence(&self) -> Result<(), LogError> {
-        error::check_fence(&self.fence)
+    fn ensure_not_fenced(&self) -> Result<(), LogError> {
+        error::ensure_not_fenced(&self.fatal_error)
     }
 
-    pub(crate) fn check_open(&self) -> Result<(), LogError> {
-        self.check_fence()?;
-        if self.closed.load(Ordering::Acquire) {
+    /// Fails if the log is closed, or an I/O error has fenced its log directory.
+    pub(crate) fn ensure_writable(&self) -> Result<(), LogError> {
+        self.ensure_not_fenced()?;
+        if self.is_closed.load(Ordering::Acquire) {
             return Err(LogError::Closed);
         }
         Ok(())
     }
 
-    /// Fences the log if `result` is an error.
-    pub(crate) fn fencing<T>(&self, result: Result<T, LogError>) -> Result<T, LogError> {
+    /// Passes `result` through. If it is an error, fences the log directory: the state of the disk is unknown, so nothing more is written to any of its logs. Only the first such error is kept and logged.
+    pub(crate) fn fence_dir_on_error<T>(&self, result: Result<T, LogError>) -> Result<T, LogError> {
         if let Err(error) = &result
-            && self.fence.set(error.clone()).is_ok()
+            && self.fatal_error.set(error.clone()).is_ok()
         {
             tracing::error!(
                 log = %self.dir.display(), %error,
@@ -489,64 +516,68 @@ impl Log {
         result
     }
 
-    /// Like [`Log::fencing`], but does not fence if the disk is full or there are too many open
-    /// files. For operations that can be repeated as a whole later.
-    pub(crate) fn fenced_unless_passing<T>(
+    /// Passes `result` through. An error fences the log directory, which then takes no more writes, unless it is a full disk or too many open files. For operations that can be repeated as a whole later.
+    pub(crate) fn fence_dir_unless_transient<T>(
         &self,
         result: Result<T, LogError>,
     ) -> Result<T, LogError> {
         match result {
             Err(error) if error.is_full() => {
-                self.report_full(&error);
+                self.report_disk_full(&error);
                 Err(error)
             }
-            Err(error) if error.is_too_many_open() => Err(error),
-            other => self.fencing(other),
+            Err(error) if error.is_too_many_open_files() => Err(error),
+            other => self.fence_dir_on_error(other),
         }
     }
 
-    /// Whether the disk has space for `bytes` from a coordinator. What a coordinator writes on behalf of a client (`for_client`) may
-    /// not use the reserve.
+    /// Whether the disk has space for `bytes` from a coordinator. What a coordinator writes on behalf of a client (`for_client`) may not use the reserve, the last free space that is kept for the broker itself.
     #[must_use]
+    #[deprecated = "RN:pub:4090028:has_room:has_disk_space"]
     pub fn has_room(&self, bytes: u64, for_client: bool) -> bool {
-        self.room
-            .as_ref()
-            .is_none_or(|room| !(for_client && room.is_full()) && room.has_own_room(bytes))
+        self.free_space.as_ref().is_none_or(|free_space| {
+            !(for_client && free_space.is_full()) && free_space.has_own_room(bytes)
+        })
     }
 
     /// Reports that a write failed because the disk was full.
-    pub(crate) fn report_full(&self, error: &LogError) {
-        if let Some(room) = &self.room {
-            room.note_exhausted(error);
+    pub(crate) fn report_disk_full(&self, error: &LogError) {
+        if let Some(free_space) = &self.free_space {
+            free_space.note_exhausted(error);
         }
     }
 
-    /// Makes the log start and the recovery point durable in the journal.
-    pub(crate) fn persist_marks(&self) -> Result<(), LogError> {
+    /// Makes the log start, the recovery point and the durable end durable, by committing them to the write-ahead journal.
+    pub(crate) fn persist_checkpoint_offsets(&self) -> Result<(), LogError> {
         match &self.journal {
-            Some(joined) => self.fenced_unless_passing(joined.mark(self.marks())),
+            Some(journal_handle) => {
+                self.fence_dir_unless_transient(journal_handle.mark(self.checkpoint_offsets()))
+            }
             None => Ok(()),
         }
     }
 }
 
-/// Renames a partition directory to mark it for deletion.
+/// Renames a partition directory to a unique name that ends with `-delete`, which marks it for deletion. Returns the new path.
 pub(crate) fn rename_for_deletion(env: &Env, dir: &Path) -> Result<PathBuf, LogError> {
     let name = dir.file_name().map(|name| name.to_string_lossy()).unwrap_or_default();
     let unique = Uuid::from_bytes(env.random.id()).simple();
     let unique = unique.to_string();
-    let doomed = dir.with_file_name(names::moved_dir(&name, &unique, names::DELETED_DIR));
-    env.disk.rename(dir, &doomed).map_err(|error| LogError::io(dir, "rename", error))?;
-    Ok(doomed)
+    let renamed_dir = dir.with_file_name(names::moved_dir(&name, &unique, names::DELETED_DIR));
+    env.disk.rename(dir, &renamed_dir).map_err(|error| LogError::io(dir, "rename", error))?;
+    Ok(renamed_dir)
 }
 
-/// Is told how far a log is durable.
+/// Is notified of how far a log is durable.
 pub trait DurableListener: Send + Sync {
     /// Everything before `end` is durable.
+    #[deprecated = "RN:pub:8391635:durable:on_durable"]
     fn durable(&self, end: Offset);
     /// The log could not be synced and is fenced. Nothing more will become durable.
+    #[deprecated = "RN:pub:4471791:failed:on_sync_failed"]
     fn failed(&self, error: &LogError);
     /// The log was closed because nobody used it for a while. Its offsets are final.
+    #[deprecated = "RN:pub:2552557:rested:on_idle_close"]
     fn rested(&self, _log: &Log) {}
 }
 

@@ -2,34 +2,30 @@
 //!
 //! Owns everything that the logs share: the lock against a second process, the identity of the
 //! directory, the journal, and the catalogue of partitions. A directory that does not belong to
-//! Walser is refused before anything in it is changed.
+//! Walser is rejected before anything in it is changed.
 //!
-//! A partition has an open [`Log`] while it is in use. A log that was idle for a while is closed,
-//! and its partition is then *at rest*: only its entry in the catalogue remains, and the log is
-//! opened again on demand. A partition that was never written to has no directory.
+//! A partition has an open [`Log`] while it is in use. A log that was idle for a while is closed: only its entry in the catalogue remains, and the log is opened again on demand. A partition that was never written to has no directory.
 //!
 //! Checkpoints write the catalogue from the current state of the logs. A recovery point in the file
 //! is never above what was synced, because it is read after the log's sync, and a truncation
 //! records the lower one in the journal first.
 //!
-//! Lock order: `written` (one writer of the catalogue), then `logs`. Never call a blocking method
-//! of a log while holding `logs`. A key in `busy` belongs to whoever put it there, and others wait
-//! for it.
+//! Lock order: `catalogue_checksum` (one writer of the catalogue), then `logs`. Never call a blocking method of a log while holding `logs`. A key in `in_transition` belongs to whoever put it there, and others wait for it.
 
 mod adopt;
 pub(crate) mod close;
+pub(crate) mod closed_logs;
 mod delete;
 mod deleted;
 pub(crate) mod identity;
 mod in_use;
+mod maintenance;
 mod open;
 mod permissions;
 mod rebuild;
 mod replaced;
-pub(crate) mod resting;
 pub(crate) mod transfer;
 mod unwritten;
-mod upkeep;
 pub(crate) mod watermarks;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,38 +41,37 @@ use uuid::Uuid;
 
 use self::deleted::DeletedPartitions;
 use self::identity::Identity;
-use self::watermarks::{FILE, Watermarks};
-use crate::catalogue::{Catalogue, CatalogueEntry, CleanClose, Key};
+use self::watermarks::{WATERMARKS_FILE, Watermarks};
+use crate::catalogue::{Catalogue, CatalogueEntry, CleanClose, TopicIdPartition};
 use crate::config::LogConfig;
 use crate::error::{self, LogError};
 use crate::files;
-use crate::handles::Handles;
+use crate::free_space::FreeSpace;
+use crate::handles::FileHandleBudget;
 use crate::journal::Journal;
-use crate::journal::joined::JournalHandle;
+use crate::journal::handle::JournalHandle;
 use crate::log::Log;
-use crate::log::suspects::Suspects;
+use crate::log::suspects::SuspectSegments;
 use crate::names;
 use crate::names::CATALOGUE;
 use crate::recovery::OpenState;
-use crate::room::FreeSpace;
 
-/// When too many logs are open, the maximum divided by `CLOSED_PART` are closed at once, but at least `CLOSED_MIN`. One sync serves all
-/// of them.
-const CLOSED_PART: usize = 16;
-const CLOSED_MIN: usize = 64;
+/// When too many logs are open, the maximum divided by `EVICTION_DIVISOR` are closed at once, but at least `EVICTION_BATCH_MIN`. One sync serves all of them.
+const EVICTION_DIVISOR: usize = 16;
+const EVICTION_BATCH_MIN: usize = 64;
 
 /// The partitions of a log directory: the open logs with their topic names, and the catalogue for all others.
 #[derive(Debug, Default)]
-struct Logs {
-    open: BTreeMap<Key, (String, Arc<Log>)>,
+struct LogTable {
+    open: BTreeMap<TopicIdPartition, (String, Arc<Log>)>,
     /// Partitions whose logs are being opened or closed.
-    busy: BTreeSet<Key>,
+    in_transition: BTreeSet<TopicIdPartition>,
     /// The number of groups of logs that are being closed at the moment.
-    closing: usize,
+    closing_batches: usize,
     /// The entries of partitions whose logs are not open.
     catalogue: Catalogue,
     /// The log directory is closed or closing, and no more logs are opened.
-    closed: bool,
+    is_dir_closed: bool,
 }
 
 /// An open log directory.
@@ -84,31 +79,30 @@ pub struct LogDir {
     env: Env,
     path: PathBuf,
     identity: Identity,
-    clean: bool,
+    was_clean: bool,
     journal: Arc<Journal>,
-    fence: Arc<OnceLock<LogError>>,
+    fatal_error: Arc<OnceLock<LogError>>,
     /// Records from the journal were written into segments at startup, and the segments are not
     /// synced yet.
-    unsynced: AtomicBool,
+    has_unsynced_replay: AtomicBool,
     /// Partitions with records that are still only in the journal.
-    unwritten: Mutex<Unwritten>,
+    unwritten: Mutex<UnwrittenPartitions>,
     /// The checksum of the catalogue that was last written.
-    written: Mutex<Option<Vec<u8>>>,
+    catalogue_checksum: Mutex<Option<Vec<u8>>>,
     /// The size of that catalogue.
     catalogue_len: AtomicUsize,
-    /// The content of the file with the high watermarks. `saving_watermarks` is locked before it, and is held while the file is
-    /// written.
+    /// The content of the file with the high watermarks. `watermarks_write_lock` is locked before it, and is held while the file is written.
     watermarks: Mutex<Watermarks>,
-    saving_watermarks: Mutex<()>,
-    room: Arc<FreeSpace>,
+    watermarks_write_lock: Mutex<()>,
+    free_space: Arc<FreeSpace>,
     /// Segments that need to be examined for damage.
-    suspects: Arc<Suspects>,
-    logs: Mutex<Logs>,
-    busy_changed: Condvar,
+    suspect_segments: Arc<SuspectSegments>,
+    logs: Mutex<LogTable>,
+    transition_ended: Condvar,
     deleted: DeletedPartitions,
-    handles: Arc<Handles>,
+    handle_budget: Arc<FileHandleBudget>,
     /// Released when the log directory is closed.
-    lock: Mutex<Option<Lock>>,
+    dir_lock: Mutex<Option<Lock>>,
 }
 
 impl std::fmt::Debug for LogDir {
@@ -148,17 +142,17 @@ impl LogDir {
     /// Whether the log directory was closed cleanly the last time.
     #[must_use]
     pub fn was_clean(&self) -> bool {
-        self.clean
+        self.was_clean
     }
 
     /// The failure that fenced the log directory, if there was one. Nothing has been written since.
     #[must_use]
+    #[deprecated = "RN:pub:7008786:fenced:fatal_error"]
     pub fn fenced(&self) -> Option<&LogError> {
-        self.fence.get()
+        self.fatal_error.get()
     }
 
-    /// Opens or creates the log of a partition. If the log is already open, returns it. If another
-    /// topic's partition directory has the same name, moves that directory aside.
+    /// Opens or creates the log of a partition, and recovers it if necessary. If the log is already open, returns it. If another topic's partition directory has the same name, moves that directory aside. Closes the least recently used logs if too many are open.
     pub fn open_log(
         &self,
         topic: &str,
@@ -166,19 +160,21 @@ impl LogDir {
         topic_id: Uuid,
         config: impl Into<Arc<LogConfig>>,
     ) -> Result<Arc<Log>, LogError> {
-        let key: Key = (topic_id, partition);
+        let key: TopicIdPartition = (topic_id, partition);
         {
             let mut logs = self.logs.lock();
             // While logs are being closed to free descriptors, wait before opening another. Otherwise other threads would use up all
             // descriptors while one waits for the sync of the closing logs.
-            let awaits_room = |logs: &Logs| {
-                logs.closing > 0 && self.is_crowded(logs) && !logs.open.contains_key(&key)
+            let must_wait_for_descriptors = |logs: &LogTable| {
+                logs.closing_batches > 0
+                    && self.has_too_many_open(logs)
+                    && !logs.open.contains_key(&key)
             };
-            while logs.busy.contains(&key) || awaits_room(&logs) {
-                self.busy_changed.wait(&mut logs);
+            while logs.in_transition.contains(&key) || must_wait_for_descriptors(&logs) {
+                self.transition_ended.wait(&mut logs);
             }
 
-            if logs.closed {
+            if logs.is_dir_closed {
                 return Err(LogError::Closed);
             }
 
@@ -187,94 +183,98 @@ impl LogDir {
                     log.touch();
                     return Ok(log.clone());
                 }
+                // The log was closed but is still listed as open. Move its state to the catalogue, and open it again from there.
                 let log = log.clone();
-                logs.busy.insert(key);
+                logs.in_transition.insert(key);
                 drop(logs);
-                self.retire(&[(key, log)]);
+                self.move_to_catalogue(&[(key, log)]);
             } else {
-                logs.busy.insert(key);
+                logs.in_transition.insert(key);
             }
         }
 
-        let opened = self.ensure_written(key).and_then(|()| {
-            let listed = self.logs.lock().catalogue.get(key).cloned();
-            self.open_new(topic, key, config.into(), listed)
+        let opened = self.ensure_replayed(key).and_then(|()| {
+            let entry = self.logs.lock().catalogue.get(key).cloned();
+            self.load_log(topic, key, config.into(), entry)
         });
-        let crowded = {
+        let is_over_limit = {
             let mut logs = self.logs.lock();
-            logs.busy.remove(&key);
+            logs.in_transition.remove(&key);
             if let Ok(log) = &opened {
                 logs.catalogue.remove(key);
                 logs.open.insert(key, (topic.to_owned(), log.clone()));
             }
-            self.is_crowded(&logs)
+            self.has_too_many_open(&logs)
         };
 
-        self.busy_changed.notify_all();
-        if crowded {
-            self.rest_least_recently_used(key);
+        self.transition_ended.notify_all();
+        if is_over_limit {
+            self.close_least_recently_used(key);
         }
         opened
     }
 
     /// Whether more logs are open than the limit on open files allows.
-    fn is_crowded(&self, logs: &Logs) -> bool {
-        logs.open.len() > self.handles.open_max(&*self.env.disk)
+    fn has_too_many_open(&self, logs: &LogTable) -> bool {
+        logs.open.len() > self.handle_budget.open_max(&*self.env.disk)
     }
 
-    /// Opens a partition's log with the state from its catalogue entry. If the directory belongs to another topic whose log is not
-    /// open, moves it aside and starts an empty log.
-    fn open_new(
+    /// Opens a partition's log with its `entry` from the catalogue, the stored state of all partitions. A new partition has none. If the directory belongs to another topic whose log is not open, moves it aside and starts an empty log.
+    fn load_log(
         &self,
         topic: &str,
-        key: Key,
+        key: TopicIdPartition,
         config: Arc<LogConfig>,
-        listed: Option<CatalogueEntry>,
+        entry: Option<CatalogueEntry>,
     ) -> Result<Arc<Log>, LogError> {
-        let dir = self.path.join(names::partition_dir(topic, key.1));
-        let listed = listed.unwrap_or_default();
-        self.handles.count_opening();
-        let state = || OpenState {
-            clean: listed.rest.is_some(),
-            rest: listed.rest,
-            marks: listed.marks,
-            index: listed.index,
-            epochs: listed.epochs.clone(),
-            epochs_to: listed.epochs_to,
-            is_damaged: listed.is_damaged,
+        let (topic_id, partition) = key;
+        let dir = self.path.join(names::partition_dir(topic, partition));
+        let entry = entry.unwrap_or_default();
+        self.handle_budget.count_opening();
+        let open_state = || OpenState {
+            clean: entry.rest.is_some(),
+            rest: entry.rest,
+            marks: entry.marks,
+            index: entry.index,
+            epochs: entry.epochs.clone(),
+            epochs_to: entry.epochs_to,
+            is_damaged: entry.is_damaged,
             journal: Some(JournalHandle {
                 journal: self.journal.clone(),
-                member: self.journal.member(topic, key.1, key.0),
+                member: self.journal.register_partition(topic, partition, topic_id),
             }),
-            fence: self.fence.clone(),
-            room: Some(self.room.clone()),
-            suspects: Some(self.suspects.clone()),
-            handles: self.handles.clone(),
+            fence: self.fatal_error.clone(),
+            room: Some(self.free_space.clone()),
+            suspects: Some(self.suspect_segments.clone()),
+            handles: self.handle_budget.clone(),
         };
 
-        let opened = Log::open_with(&self.env, &dir, key.0, config.clone(), state());
+        let opened = Log::open_with(&self.env, &dir, topic_id, config.clone(), open_state());
         let opened = match opened {
             // A crash interrupted the deletion of an earlier topic, or the metadata is wrong.
-            Err(LogError::TopicIdMismatch { found, .. }) if !self.is_open((found, key.1)) => {
-                let aside = self.set_aside(&dir, (found, key.1))?;
+            Err(LogError::TopicIdMismatch { found: other_topic_id, .. })
+                if !self.is_open((other_topic_id, partition)) =>
+            {
+                let stray_dir = self.rename_as_stray(&dir, (other_topic_id, partition))?;
                 tracing::error!(
-                    topic, partition = key.1, of = names::id_text(found),
-                    moved_to = %aside.display(),
+                    topic, partition, of = names::id_text(other_topic_id),
+                    moved_to = %stray_dir.display(),
                     "the partition directory belonged to another topic and was moved aside, so the \
                      partition is empty now; if no topic of this name was deleted, its \
                      partition.metadata is damaged and the moved directory holds the records; \
                      otherwise delete it"
                 );
-                Log::open_with(&self.env, &dir, key.0, config, state())
+                Log::open_with(&self.env, &dir, topic_id, config, open_state())
             }
             opened => opened,
         };
         opened.map(Arc::new)
     }
 
-    fn is_open(&self, key: Key) -> bool {
+    fn is_open(&self, key: TopicIdPartition) -> bool {
         let logs = self.logs.lock();
-        logs.busy.contains(&key) || logs.open.get(&key).is_some_and(|(_, log)| !log.is_closed())
+        logs.in_transition.contains(&key)
+            || logs.open.get(&key).is_some_and(|(_, log)| !log.is_closed())
     }
 
     /// The log of a partition, if it is open.
@@ -295,26 +295,26 @@ impl LogDir {
         &*self.env.disk
     }
 
-    fn open_by_key(&self) -> Vec<(Key, Arc<Log>)> {
+    fn open_logs_with_keys(&self) -> Vec<(TopicIdPartition, Arc<Log>)> {
         self.logs.lock().open.iter().map(|(key, (_, log))| (*key, log.clone())).collect()
     }
 
-    /// Moves a partition directory aside, so that another topic of the same name can use the name.
-    /// Nothing in it is deleted or read again.
-    fn set_aside(&self, dir: &Path, of: Key) -> Result<PathBuf, LogError> {
+    /// Renames the directory of the partition `key` to end with `-stray`, so that another topic of the same name can use the name. Returns the new path. Nothing in it is deleted or read again.
+    fn rename_as_stray(&self, dir: &Path, key: TopicIdPartition) -> Result<PathBuf, LogError> {
         let disk = &*self.env.disk;
         let name = dir.file_name().map(|name| name.to_string_lossy()).unwrap_or_default();
         let unique = names::id_text(Uuid::from_bytes(self.env.random.id()));
-        let aside = self.path.join(names::moved_dir(&name, &unique, names::STRAY_DIR));
-        self.journal.forget(&[of], Offset::MAX)?;
-        disk.rename(dir, &aside).map_err(|error| LogError::io(dir, "rename", error))?;
+        let stray_dir = self.path.join(names::moved_dir(&name, &unique, names::STRAY_DIR));
+        // First, so that a replay of the write-ahead journal after a crash does not create the directory again.
+        self.journal.forget_segments(&[key], Offset::MAX)?;
+        disk.rename(dir, &stray_dir).map_err(|error| LogError::io(dir, "rename", error))?;
         files::sync_dir(disk, &self.path)?;
-        self.logs.lock().catalogue.remove(of);
-        Ok(aside)
+        self.logs.lock().catalogue.remove(key);
+        Ok(stray_dir)
     }
 
     /// Makes everything durable that was added to the journal so far.
-    pub(crate) fn commit(&self) -> Result<(), LogError> {
+    pub(crate) fn commit_journal(&self) -> Result<(), LogError> {
         self.journal.commit()
     }
 
@@ -323,18 +323,18 @@ impl LogDir {
         self.journal.commit_time()
     }
 
-    /// The first step of a commit, so that tests can have several under way. Returns `None` if none can begin now.
+    /// The first step of a commit, so that tests can have several in flight. Returns `None` if none can begin now.
     #[cfg(feature = "test-support")]
     pub fn begin_commit(&self) -> Result<Option<crate::journal::group::Commit>, LogError> {
         self.journal.begin_commit()
     }
 
-    /// Writes and syncs the entry of a commit, and raises the durable ends of all logs as far as that allows.
+    /// For tests: writes and syncs the journal entry of a commit, and raises the durable ends of all logs as far as that allows.
     #[cfg(feature = "test-support")]
     pub fn finish_commit(&self, commit: crate::journal::group::Commit) -> Result<(), LogError> {
         self.journal.finish_commit(commit)?;
         for log in self.open_logs().iter() {
-            _ = log.take_committed();
+            _ = log.advance_durable_end();
         }
         Ok(())
     }
@@ -342,22 +342,25 @@ impl LogDir {
     /// Whether the next commit has to wait until a part of the journal is filled with zeros.
     #[cfg(feature = "test-support")]
     #[must_use]
+    #[deprecated = "RN:pub:3516034:waits_for_filling:waits_for_zero_fill"]
     pub fn waits_for_filling(&self) -> bool {
-        self.journal.waits_for_filling()
+        self.journal.waits_for_zero_fill()
     }
 
-    /// The first step of [`LogDir::fill_journal_ahead`], so that tests can commit before the
+    /// The first step of [`LogDir::zero_fill_journal`], so that tests can commit before the
     /// second. Returns `None` if there is nothing to fill at the moment.
     #[cfg(feature = "test-support")]
+    #[deprecated = "RN:pub:7587978:begin_filling:begin_zero_fill"]
     pub fn begin_filling(&self) -> Result<Option<crate::journal::ring::Gap>, LogError> {
-        self.journal.begin_filling()
+        self.journal.begin_zero_fill()
     }
 
-    /// The second step of [`LogDir::fill_journal_ahead`], after the disk has written the zeros.
+    /// The second step of [`LogDir::zero_fill_journal`], after the disk has written the zeros.
     /// Returns whether the part is filled.
     #[cfg(feature = "test-support")]
-    pub fn end_filling(&self, filled: crate::journal::ring::Filled) -> Result<bool, LogError> {
-        self.journal.end_filling(filled)
+    #[deprecated = "RN:pub:9997844:end_filling:end_zero_fill"]
+    pub fn end_filling(&self, outcome: crate::journal::ring::Filled) -> Result<bool, LogError> {
+        self.journal.end_zero_fill(outcome)
     }
 
     /// The number of open logs.
@@ -370,84 +373,96 @@ impl LogDir {
         self.catalogue_len.load(Ordering::Relaxed)
     }
 
-    /// Moves closed logs from the list of open logs to the catalogue.
-    fn retire(&self, closed: &[(Key, Arc<Log>)]) {
-        let rests: Vec<Option<CleanClose>> = closed.iter().map(|(_, log)| log.rest()).collect();
+    /// Removes closed logs from the table of open logs, and stores their state in the in-memory catalogue, from which they are opened again. Deleted logs get no entry.
+    fn move_to_catalogue(&self, closed_logs: &[(TopicIdPartition, Arc<Log>)]) {
+        // This may read from the disk, so it comes before the lock.
+        let clean_closes: Vec<Option<CleanClose>> =
+            closed_logs.iter().map(|(_, log)| log.clean_close_state()).collect();
         let mut logs = self.logs.lock();
-        for ((key, log), rest) in closed.iter().zip(rests) {
+        for ((key, log), clean_close) in closed_logs.iter().zip(clean_closes) {
             let Some((topic, _)) = logs.open.remove(key) else { continue };
             if !log.is_deleted() {
-                *logs.catalogue.entry(*key, &topic) = log.listed(rest);
+                *logs.catalogue.entry(*key, &topic) = log.catalogue_entry(clean_close);
             }
         }
     }
 
-    /// Refuses to write after a failure, because nobody knows what is on the disk.
-    fn check_fence(&self) -> Result<(), LogError> {
-        error::check_fence(&self.fence)
+    /// Fails if an earlier I/O error has fenced the log directory, because nobody knows what is on the disk.
+    fn ensure_not_fenced(&self) -> Result<(), LogError> {
+        error::ensure_not_fenced(&self.fatal_error)
     }
 
-    /// Writes the catalogue, unless the file is already up to date. The catalogue covers the marks
-    /// of all journal entries before `next`. If `is_done`, it covers everything in these entries,
-    /// and they are no longer needed.
-    fn write_catalogue(&self, next: u64, is_done: bool) -> Result<(), LogError> {
-        self.check_fence()?;
-        let mut written = self.written.lock();
+    /// Replaces the catalogue, the file with the state of every partition, unless it is already up to date. It covers the checkpoint offsets in all write-ahead journal entries before `next_sequence`. `entries` says whether their records are still needed. The journal may then reuse the files of entries that are not.
+    fn write_catalogue(&self, next_sequence: u64, entries: JournalEntries) -> Result<(), LogError> {
+        self.ensure_not_fenced()?;
+        let mut stored_checksum = self.catalogue_checksum.lock();
         let mut catalogue = {
             let logs = self.logs.lock();
             let mut catalogue = logs.catalogue.clone();
             for (key, (topic, log)) in &logs.open {
                 if !log.is_deleted() {
-                    *catalogue.entry(*key, topic) = log.listed(None);
+                    *catalogue.entry(*key, topic) = log.catalogue_entry(None);
                 }
             }
             catalogue
         };
 
-        catalogue.marks_from = catalogue.marks_from.max(next);
-        if is_done {
-            catalogue.journal_start = catalogue.journal_start.max(next);
+        catalogue.marks_from = catalogue.marks_from.max(next_sequence);
+        if entries == JournalEntries::Release {
+            catalogue.journal_start = catalogue.journal_start.max(next_sequence);
         }
 
         let bytes = catalogue.encode();
         self.catalogue_len.store(bytes.len(), Ordering::Relaxed);
-        let checksum = checksum(&bytes);
-        if *written != checksum {
-            *written = None;
+        let new_checksum = catalogue_checksum_of(&bytes);
+        if *stored_checksum != new_checksum {
+            // If the write fails, it is unknown which version is on the disk.
+            *stored_checksum = None;
             files::replace(&*self.env.disk, &self.path.join(CATALOGUE), &bytes)?;
-            *written = checksum;
+            *stored_checksum = new_checksum;
         }
 
         self.logs.lock().catalogue.journal_start = catalogue.journal_start;
-        self.journal.release(catalogue.journal_start);
+        self.journal.release_before(catalogue.journal_start);
         Ok(())
     }
 }
 
+/// What becomes of the journal entries whose checkpoint offsets a new catalogue covers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum JournalEntries {
+    /// Some of their records may not be synced in the segments, so a start has to replay them.
+    Retain,
+    /// All their records are synced in the segments, so their files can be reused.
+    Release,
+}
+
 /// The part of the file that identifies its content.
-fn checksum(file: &[u8]) -> Option<Vec<u8>> {
+fn catalogue_checksum_of(file: &[u8]) -> Option<Vec<u8>> {
     file.get(..8).map(<[u8]>::to_vec)
 }
 
 /// The partitions whose records are only in the journal, because the disk was full at the start. Locked while the records are copied
 /// into the segments. Lock this before `logs`.
 #[derive(Debug, Default)]
-struct Unwritten {
-    pub partitions: BTreeSet<Key>,
+struct UnwrittenPartitions {
+    pub partitions: BTreeSet<TopicIdPartition>,
     /// The free space when the records last did not fit. The journal is not read again until there
     /// is more.
-    space_before: u64,
+    free_bytes_at_failure: u64,
 }
 
-impl Unwritten {
-    pub fn of(partitions: BTreeSet<Key>) -> Unwritten {
-        Unwritten { partitions, space_before: 0 }
+impl UnwrittenPartitions {
+    #[deprecated = "RN:pub:615096:of:new"]
+    pub fn of(partitions: BTreeSet<TopicIdPartition>) -> UnwrittenPartitions {
+        UnwrittenPartitions { partitions, free_bytes_at_failure: 0 }
     }
 }
 
 impl LogDir {
     /// The broker epoch of the last process that saved high watermarks here.
     #[must_use]
+    #[deprecated = "RN:pub:8930678:last_run:last_broker_epoch"]
     pub fn last_run(&self) -> Option<i64> {
         self.watermarks.lock().run
     }
@@ -458,19 +473,18 @@ impl LogDir {
         self.watermarks.lock().offsets.get(&(topic_id, partition)).copied().unwrap_or_default()
     }
 
-    /// Applies `change` to the saved high watermarks, and writes the file durably if they differ afterwards. Other callers wait
-    /// meanwhile, so a value that `change` reads never replaces a newer one.
+    /// Applies `update` to the saved high watermarks, and writes the file durably if they differ afterwards. Other callers wait meanwhile, so a value that `update` reads never replaces a newer one.
     pub fn save_high_watermarks(
         &self,
-        change: impl FnOnce(&mut Watermarks),
+        update: impl FnOnce(&mut Watermarks),
     ) -> Result<(), LogError> {
-        let _one_at_a_time = self.saving_watermarks.lock();
-        let mut next = self.watermarks.lock().clone();
-        change(&mut next);
-        if next != *self.watermarks.lock() {
-            self.check_fence()?;
-            files::replace(&*self.env.disk, &self.path.join(FILE), &next.encode())?;
-            *self.watermarks.lock() = next;
+        let _guard = self.watermarks_write_lock.lock();
+        let mut updated = self.watermarks.lock().clone();
+        update(&mut updated);
+        if updated != *self.watermarks.lock() {
+            self.ensure_not_fenced()?;
+            files::replace(&*self.env.disk, &self.path.join(WATERMARKS_FILE), &updated.encode())?;
+            *self.watermarks.lock() = updated;
         }
         Ok(())
     }

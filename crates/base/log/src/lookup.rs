@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use records::{Batch, BatchHeader, LeaderEpoch, Offset, Timestamp, batches};
 
-use crate::error::{LogError, ReadError, codec_text};
+use crate::error::{LogError, ReadError, codec_error_message};
 use crate::log::Log;
 use crate::producers::known_epoch;
-use crate::section::Section;
+use crate::section::UncompressedRecords;
 use crate::segment::{MaxTimestamp, Segment};
 
 /// The size of the first read of a search, which covers an interval of the time index. Later reads double it.
@@ -20,6 +20,7 @@ const READ_BYTES_MAX: usize = 1 << 20;
 
 /// The offset and timestamp of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:2489467:TimedOffset:TimestampAndOffset"]
 pub struct TimedOffset {
     /// The record's timestamp.
     pub timestamp: Timestamp,
@@ -30,8 +31,7 @@ pub struct TimedOffset {
 }
 
 impl Log {
-    /// Whether `offset` lies in a gap between two batches, such as compaction leaves. Quarantined
-    /// offsets are no gap. May wait for the disk.
+    /// Whether `offset` lies in a gap between two batches, such as compaction leaves. Damaged (quarantined) offsets are no gap. May wait for the disk.
     pub fn is_in_gap(&self, offset: Offset) -> Result<bool, LogError> {
         let segments = self.segments.load_full();
         let segment = segments.iter().find(|segment| segment.extent().next > offset);
@@ -39,15 +39,18 @@ impl Log {
             self.damages().iter().any(|range| (range.first..range.end).contains(&offset));
         let Some(segment) = segment.filter(|_| !is_damaged) else { return Ok(false) };
 
-        let next = self.reporting_damage(segment.header_at(&*self.env.disk, &self.warm, offset))?;
-        Ok(next.is_some_and(|header| header.base_offset > offset))
+        let next_header = self.queue_scrub_on_damage(segment.header_at(
+            &*self.env.disk,
+            &self.segment_cache,
+            offset,
+        ))?;
+        Ok(next_header.is_some_and(|header| header.base_offset > offset))
     }
 
-    /// Finds the first record before `end` with a timestamp of at least `at_or_after`. If a
-    /// quarantined range may have it, finds the start of that range, so that no reader skips it.
+    /// Finds the first record before the offset `end` with a timestamp of at least `min_timestamp`, as for ListOffsets. If a damaged (quarantined) range may have it, finds the start of that range, so that no consumer skips it unnoticed.
     pub fn offset_for_time(
         &self,
-        at_or_after: Timestamp,
+        min_timestamp: Timestamp,
         end: Offset,
     ) -> Result<Option<TimedOffset>, LogError> {
         let end = end.min(self.log_end());
@@ -57,22 +60,22 @@ impl Log {
                 break;
             }
 
-            let max = segment.max_timestamp(&*self.env.disk, &self.warm)?;
-            if max.is_none_or(|max| max.timestamp < at_or_after) {
+            let max = segment.max_timestamp(&*self.env.disk, &self.segment_cache)?;
+            if max.is_none_or(|max| max.timestamp < min_timestamp) {
                 continue;
             }
 
-            let found = self.first_in_segment(
+            let record = self.find_in_segment(
                 segment,
                 log_start,
                 end,
-                |header| header.max_timestamp >= at_or_after,
-                |timestamp| timestamp >= at_or_after,
-                at_or_after,
+                |header| header.max_timestamp >= min_timestamp,
+                |timestamp| timestamp >= min_timestamp,
+                min_timestamp,
             )?;
 
-            match found {
-                Some(found) if found.offset < end => return Ok(Some(found)),
+            match record {
+                Some(record) if record.offset < end => return Ok(Some(record)),
                 Some(_) => return Ok(None),
                 None => {}
             }
@@ -80,8 +83,7 @@ impl Log {
         Ok(None)
     }
 
-    /// Finds the record before `end` with the highest timestamp. If there are several, returns the
-    /// first.
+    /// Finds the record before the offset `end` with the highest timestamp, as for ListOffsets. If there are several, returns the first.
     pub fn max_timestamp(&self, end: Offset) -> Result<Option<TimedOffset>, LogError> {
         let end = end.min(self.log_end());
         let log_start = self.log_start();
@@ -91,26 +93,26 @@ impl Log {
                 break;
             }
 
-            let candidate = segment.max_timestamp(&*self.env.disk, &self.warm)?;
-            let max = match candidate {
+            let segment_max = segment.max_timestamp(&*self.env.disk, &self.segment_cache)?;
+            let max = match segment_max {
                 Some(max) if max.offset < end && segment.base >= log_start => Some(max),
                 // The record with the highest timestamp is at or after `end`, or may be before the
                 // log start. Use the headers to find the highest one in between.
                 Some(_) if segment.extent().next > log_start => {
-                    self.max_between(segment, log_start, end)?
+                    self.max_timestamp_between(segment, log_start, end)?
                 }
                 Some(_) | None => None,
             };
 
             if let Some(max) = max
-                && best.as_ref().is_none_or(|(so_far, _)| max.timestamp > so_far.timestamp)
+                && best.as_ref().is_none_or(|(best_max, _)| max.timestamp > best_max.timestamp)
             {
                 best = Some((max, segment.clone()));
             }
         }
 
         let Some((max, segment)) = best else { return Ok(None) };
-        self.first_in_segment(
+        self.find_in_segment(
             &segment,
             log_start,
             end,
@@ -124,13 +126,13 @@ impl Log {
 
     /// Finds the highest timestamp among the segment's records from `log_start` on, in batches that end before `end`. Reads the batch
     /// headers, and the records only of a batch in which the log starts.
-    fn max_between(
+    fn max_timestamp_between(
         &self,
         segment: &Segment,
         log_start: Offset,
         end: Offset,
     ) -> Result<Option<MaxTimestamp>, LogError> {
-        let file = segment.file(&*self.env.disk, &self.warm)?;
+        let file = segment.file(&*self.env.disk, &self.segment_cache)?;
         let mut walk = segment.headers(&*file, 0, segment.extent().size);
         let mut best: Option<MaxTimestamp> = None;
         while let Some((_, header)) =
@@ -148,11 +150,12 @@ impl Log {
                 // The log starts inside this batch, and the record with the highest timestamp may
                 // be before it.
                 timestamp = Timestamp::NONE;
-                let note = |time| {
+                // Never matches, so that the search visits every record.
+                let track_max = |time| {
                     timestamp = timestamp.max(time);
                     false
                 };
-                self.first_between(segment, log_start..header.next_offset(), |_| true, note)?;
+                self.find_in_range(segment, log_start..header.next_offset(), |_| true, track_max)?;
             }
 
             if timestamp.is_some() && best.is_none_or(|best| timestamp > best.timestamp) {
@@ -162,38 +165,38 @@ impl Log {
         Ok(best)
     }
 
-    /// Finds the first record of a segment, from `log_start` on, that matches `wanted` in a batch
-    /// that matches `batch_wanted`. The search starts where the time index has `after`.
-    fn first_in_segment(
+    /// Finds the first record of a segment in `log_start..end` whose timestamp passes `is_match`, looking only into batches that pass `batch_may_match`. The time index tells where to start for `min_timestamp`. A damaged range counts as a match with that timestamp.
+    fn find_in_segment(
         &self,
         segment: &Segment,
         log_start: Offset,
         end: Offset,
-        batch_wanted: impl Fn(&BatchHeader) -> bool,
-        wanted: impl Fn(Timestamp) -> bool,
-        after: Timestamp,
+        batch_may_match: impl Fn(&BatchHeader) -> bool,
+        is_match: impl Fn(Timestamp) -> bool,
+        min_timestamp: Timestamp,
     ) -> Result<Option<TimedOffset>, LogError> {
-        let start = segment.offset_of_time(&*self.env.disk, &self.warm, after)?.max(log_start);
-        let found = self.first_between(segment, start..end, batch_wanted, wanted)?;
-        Ok(found.map(|found| TimedOffset { timestamp: found.timestamp.max(after), ..found }))
+        let start = segment
+            .offset_of_time(&*self.env.disk, &self.segment_cache, min_timestamp)?
+            .max(log_start);
+        let record = self.find_in_range(segment, start..end, batch_may_match, is_match)?;
+        Ok(record
+            .map(|record| TimedOffset { timestamp: record.timestamp.max(min_timestamp), ..record }))
     }
 
-    /// Finds the first record that matches `wanted`, from `offsets.start` on, in the segment's
-    /// batches that begin before `offsets.end` and match `batch_wanted`. A quarantined range counts
-    /// as a match without a timestamp.
-    fn first_between(
+    /// Finds the first record whose timestamp passes `matches_timestamp`, from `offsets.start` on, in the segment's batches that begin before `offsets.end` and pass `batch_may_match`. Reads in growing steps. A damaged (quarantined) range counts as a match without a timestamp, so that no consumer skips it unnoticed.
+    fn find_in_range(
         &self,
         segment: &Segment,
         offsets: Range<Offset>,
-        batch_wanted: impl Fn(&BatchHeader) -> bool,
-        mut wanted: impl FnMut(Timestamp) -> bool,
+        batch_may_match: impl Fn(&BatchHeader) -> bool,
+        mut matches_timestamp: impl FnMut(Timestamp) -> bool,
     ) -> Result<Option<TimedOffset>, LogError> {
         let segment_end = segment.extent().next;
         let mut from = offsets.start.max(segment.base);
         let mut bytes_max = FIRST_READ_BYTES;
         while from < offsets.end.min(segment_end) {
-            let at_least_one = true;
-            let slice = match self.read(from, segment_end, bytes_max, at_least_one) {
+            let min_one_batch = true;
+            let slice = match self.read(from, segment_end, bytes_max, min_one_batch) {
                 Ok(slice) if !slice.is_empty() => slice,
                 // Retention has deleted records meanwhile.
                 Err(ReadError::OutOfRange { log_start, .. }) if from < log_start => {
@@ -218,11 +221,11 @@ impl Log {
                 if batch.header.base_offset >= offsets.end {
                     return Ok(None);
                 }
-                let is_match = |offset, time| offset >= offsets.start && wanted(time);
-                if batch_wanted(&batch.header)
-                    && let Some(found) = self.first_in_batch(segment, &batch, is_match)?
+                let is_match = |offset, time| offset >= offsets.start && matches_timestamp(time);
+                if batch_may_match(&batch.header)
+                    && let Some(record) = self.find_in_batch(segment, &batch, is_match)?
                 {
-                    return Ok(Some(found));
+                    return Ok(Some(record));
                 }
             }
             from = slice.next;
@@ -231,28 +234,29 @@ impl Log {
         Ok(None)
     }
 
-    /// The first record of a batch for whose offset and timestamp `wanted` returns true.
-    fn first_in_batch(
+    /// The first record of a batch for whose offset and timestamp `is_match` returns true.
+    fn find_in_batch(
         &self,
         segment: &Segment,
         batch: &Batch<'_>,
-        mut wanted: impl FnMut(Offset, Timestamp) -> bool,
+        mut is_match: impl FnMut(Offset, Timestamp) -> bool,
     ) -> Result<Option<TimedOffset>, LogError> {
         let header = &batch.header;
-        let damaged = |what: String| LogError::Damaged {
+        let damage_error = |what: String| LogError::Damaged {
             path: segment.path(),
             position: 0,
             offset: header.base_offset,
             what,
         };
 
-        let cap = self.config.load().decompressed_bytes_max;
-        let section = Section::of(batch, cap).map_err(|error| damaged(codec_text(&error)))?;
+        let decompressed_bytes_max = self.config.load().decompressed_bytes_max;
+        let section = UncompressedRecords::of(batch, decompressed_bytes_max)
+            .map_err(|error| damage_error(codec_error_message(&error)))?;
         for record in batch.records(&section) {
-            let record = record.map_err(|error| damaged(error.to_string()))?;
+            let record = record.map_err(|error| damage_error(error.to_string()))?;
             let offset = header.base_offset.plus(i64::from(record.offset_delta));
             let timestamp = record.timestamp(header);
-            if wanted(offset, timestamp) {
+            if is_match(offset, timestamp) {
                 let leader_epoch = known_epoch(header.leader_epoch);
                 return Ok(Some(TimedOffset { timestamp, offset, leader_epoch }));
             }

@@ -45,26 +45,26 @@ pub const QUARANTINE: &str = "quarantine";
 /// The file that names the topic id of a partition directory.
 pub const PARTITION_METADATA: &str = "partition.metadata";
 
-/// The name of a file of the segment with base offset `base`.
+/// The name of a file of the segment with this base offset.
 #[must_use]
-pub fn segment_file(base: Offset, kind: &str) -> String {
-    format!("{:020}.{kind}", base.0)
+pub fn segment_file(base_offset: Offset, extension: &str) -> String {
+    format!("{:020}.{extension}", base_offset.0)
 }
 
-/// Parses the name of a segment's file into base offset and kind.
+/// Parses the name of a segment's file into its base offset, which has 20 digits, and its extension.
 #[must_use]
 pub fn parse_segment_file(name: &str) -> Option<(Offset, &str)> {
-    let (digits, kind) = name.split_once('.')?;
+    let (digits, extension) = name.split_once('.')?;
     if digits.len() != 20 || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
     }
-    Some((Offset(digits.parse().ok()?), kind))
+    Some((Offset(digits.parse().ok()?), extension))
 }
 
-/// The offsets in the names of all files of one kind.
-pub(crate) fn offsets_of(entries: &[DirEntry], kind: &str) -> impl Iterator<Item = Offset> {
+/// The offsets in the names of all files with this extension.
+pub(crate) fn file_offsets(entries: &[DirEntry], extension: &str) -> impl Iterator<Item = Offset> {
     let parsed = entries.iter().filter_map(|entry| parse_segment_file(&entry.name));
-    parsed.filter(move |(_, found)| *found == kind).map(|(offset, _)| offset)
+    parsed.filter(move |(_, file_extension)| *file_extension == extension).map(|(offset, _)| offset)
 }
 
 /// The name of the run of the index of keys that covers these offsets.
@@ -87,17 +87,18 @@ pub fn partition_dir(topic: &str, partition: i32) -> String {
     format!("{topic}-{partition}")
 }
 
-/// Parses the name of a partition directory into topic and partition number.
+/// Parses the name of a partition directory, `TOPIC-PARTITION`, into topic and partition index. `None` for any other name, including that of a deleted partition.
 #[must_use]
 pub fn parse_partition_dir(name: &str) -> Option<(&str, i32)> {
     if name.ends_with(DELETED_DIR) {
         return None;
     }
     let (topic, digits) = name.rsplit_once('-')?;
-    let plain = !topic.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
+    let is_well_formed = !topic.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
     let partition = digits.parse().ok()?;
     // Each partition has only one name, so leading zeros are not allowed.
-    (plain && digits.len() == i32::to_string(&partition).len()).then_some((topic, partition))
+    (is_well_formed && digits.len() == i32::to_string(&partition).len())
+        .then_some((topic, partition))
 }
 
 /// Longest file name, in bytes.
@@ -106,34 +107,37 @@ const NAME_MAX: usize = 255;
 /// The new name of a directory that is moved out of the way. Shortens a long name so that the
 /// result is still a valid file name.
 #[must_use]
-pub fn moved_dir(name: &str, unique: &str, ending: &str) -> String {
-    let ending = format!(".{unique}{ending}");
-    let name: String = name.chars().take(NAME_MAX.saturating_sub(ending.len())).collect();
-    format!("{name}{ending}")
+#[deprecated = "RN:pub:8800863:moved_dir:renamed_dir"]
+pub fn moved_dir(name: &str, unique: &str, suffix: &str) -> String {
+    let suffix = format!(".{unique}{suffix}");
+    let name: String = name.chars().take(NAME_MAX.saturating_sub(suffix.len())).collect();
+    format!("{name}{suffix}")
 }
 
-const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+const BASE64_ALPHABET: &[u8; 64] =
+    b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 
 /// Formats an id like Kafka: 22 characters of URL-safe base64 without padding.
 #[must_use]
+#[deprecated = "RN:pub:3204059:id_text:format_id"]
 pub fn id_text(id: Uuid) -> String {
     let bits = id.as_u128();
     let mut text = String::with_capacity(22);
     // 21 characters hold 6 bits each. The last character holds the remaining 2 bits as its highest
     // bits.
     for shift in (0..21).map(|n| 122 - 6 * n) {
-        text.push(letter(bits >> shift));
+        text.push(base64_char(bits >> shift));
     }
-    text.push(letter(bits << 4));
+    text.push(base64_char(bits << 4));
     text
 }
 
-fn letter(bits: u128) -> char {
+fn base64_char(bits: u128) -> char {
     let index = usize::try_from(bits & 63).unwrap_or(0);
-    ALPHABET.get(index).map_or('A', |&byte| char::from(byte))
+    BASE64_ALPHABET.get(index).map_or('A', |&byte| char::from(byte))
 }
 
-/// Parses an id in Kafka's text form.
+/// Parses an id in Kafka's text form: 22 characters of URL-safe base64 without padding. The last character holds only 2 bits, and its other 4 must be zero.
 #[must_use]
 pub fn parse_id(text: &str) -> Option<Uuid> {
     let bytes = text.as_bytes();
@@ -142,10 +146,10 @@ pub fn parse_id(text: &str) -> Option<Uuid> {
     }
 
     let mut bits = 0_u128;
-    for (n, byte) in bytes.iter().enumerate() {
-        let value = ALPHABET.iter().position(|letter| letter == byte)?;
+    for (index, byte) in bytes.iter().enumerate() {
+        let value = BASE64_ALPHABET.iter().position(|symbol| symbol == byte)?;
         let value = u128::try_from(value).ok()?;
-        if n < 21 {
+        if index < 21 {
             bits = (bits << 6) | value;
         } else if value & 0b1111 == 0 {
             bits = (bits << 2) | (value >> 4);

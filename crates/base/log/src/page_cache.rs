@@ -21,52 +21,53 @@ const PAGES_SKIPPED: usize = 7;
 /// The largest single read from the disk. The commits of producers queue behind it.
 const STEP_BYTES: usize = 1 << 20;
 
-/// Whether the `len` bytes at `position` seem to be in the page cache. Errors, such as the end of
-/// the file, are left to the actual read.
+/// Whether the `len` bytes at `position` seem to be in the page cache, judging by one non-blocking read in every 64 KiB. Errors, such as the end of the file, are left to the actual read.
 pub(crate) fn is_cached(file: &dyn File, position: u64, len: usize) -> bool {
-    let misses = |probe| {
-        let read = file.read_in_memory_at(&mut [0], probe);
-        read.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+    let is_miss = |probe_position| {
+        let result = file.read_in_memory_at(&mut [0], probe_position);
+        result.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
     };
-    !probes(position, len).any(misses)
+    !probe_positions(position, len).any(is_miss)
 }
 
-/// The positions to probe. In each stride, they are on another page than the last time.
-fn probes(position: u64, len: usize) -> impl Iterator<Item = u64> {
-    static LOOKS: AtomicUsize = AtomicUsize::new(0);
-    let look = LOOKS.fetch_add(1, Ordering::Relaxed);
-    (0..len).step_by(PROBE_STRIDE).enumerate().map(move |(at, begin)| {
-        let page = look.wrapping_add(at).wrapping_mul(PAGES_SKIPPED) % PAGES_IN_STRIDE;
-        let end = len.min(begin + PROBE_STRIDE);
-        position + (end - 1).min(begin + page * PAGE_BYTES) as u64
+/// The positions at which to probe whether `len` bytes at `position` are in the page cache: one in each stride. Each call picks other pages, because the kernel counts a probe as a use and would otherwise keep only those.
+fn probe_positions(position: u64, len: usize) -> impl Iterator<Item = u64> {
+    static CALL_COUNT: AtomicUsize = AtomicUsize::new(0);
+    let call_index = CALL_COUNT.fetch_add(1, Ordering::Relaxed);
+    (0..len).step_by(PROBE_STRIDE).enumerate().map(move |(stride_index, stride_start)| {
+        let page =
+            call_index.wrapping_add(stride_index).wrapping_mul(PAGES_SKIPPED) % PAGES_IN_STRIDE;
+        let stride_end = len.min(stride_start + PROBE_STRIDE);
+        position + (stride_end - 1).min(stride_start + page * PAGE_BYTES) as u64
     })
 }
 
 /// Reads `len` bytes at `position` past the page cache. This is for readers that read a lot and
 /// only once: they would push out data that others read repeatedly.
 pub(crate) fn read_uncached(file: &dyn File, position: u64, len: usize) -> io::Result<Bytes> {
-    // Read whole pages, including some bytes before and after the wanted ones.
-    let before = usize::try_from(position % PAGE_BYTES as u64).unwrap_or(0);
-    let pages = (before + len).next_multiple_of(PAGE_BYTES);
-    let mut memory = vec![0; PAGE_BYTES + pages];
-    let start = memory.as_ptr().align_offset(PAGE_BYTES);
-    let from = position - before as u64;
+    // Direct I/O reads whole, aligned pages, including some bytes before and after the requested ones.
+    let leading_bytes = usize::try_from(position % PAGE_BYTES as u64).unwrap_or(0);
+    let aligned_len = (leading_bytes + len).next_multiple_of(PAGE_BYTES);
+    let mut memory = vec![0; PAGE_BYTES + aligned_len];
+    let buffer_start = memory.as_ptr().align_offset(PAGE_BYTES);
+    let aligned_position = position - leading_bytes as u64;
 
-    let mut read = 0;
-    while read < before + len {
+    let mut bytes_read = 0;
+    while bytes_read < leading_bytes + len {
         // One page more, so that a mebibyte that begins inside a page takes a single read.
-        let step_end = pages.min(read + STEP_BYTES + PAGE_BYTES);
-        let step = memory.get_mut(start + read..start + step_end).unwrap_or_default();
-        match file.read_uncached(step, from + read as u64) {
+        let step_end = aligned_len.min(bytes_read + STEP_BYTES + PAGE_BYTES);
+        let step =
+            memory.get_mut(buffer_start + bytes_read..buffer_start + step_end).unwrap_or_default();
+        match file.read_uncached(step, aligned_position + bytes_read as u64) {
             Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-            Ok(more) => read += more,
+            Ok(count) => bytes_read += count,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(error),
         }
     }
 
-    let begin = start + before;
-    Ok(Bytes::from(memory).slice(begin..begin + len))
+    let data_start = buffer_start + leading_bytes;
+    Ok(Bytes::from(memory).slice(data_start..data_start + len))
 }
 
 #[cfg(test)]
@@ -130,7 +131,7 @@ mod tests {
     #[test]
     fn every_page_is_probed_eventually() {
         // Other tests move the probed page too, so this takes more than one round.
-        let probed = (0..20 * PAGES_IN_STRIDE).flat_map(|_| probes(0, LEN));
+        let probed = (0..20 * PAGES_IN_STRIDE).flat_map(|_| probe_positions(0, LEN));
         let mut seen: Vec<u64> = probed.map(|at| at / PAGE_BYTES as u64).collect();
         assert_eq!(seen.len(), 20 * PAGES_IN_STRIDE * LEN.div_ceil(PROBE_STRIDE));
         seen.sort_unstable();

@@ -4,12 +4,12 @@ use uuid::Uuid;
 
 use crate::names;
 
-pub(crate) fn metadata_text(topic_id: Uuid) -> String {
+pub(crate) fn format_partition_metadata(topic_id: Uuid) -> String {
     format!("version: 0\ntopic_id: {}", names::id_text(topic_id))
 }
 
 /// Parses the topic id in a `partition.metadata` file.
-pub(crate) fn parse_metadata(bytes: &[u8]) -> Option<Uuid> {
+pub(crate) fn parse_topic_id(bytes: &[u8]) -> Option<Uuid> {
     let mut lines = std::str::from_utf8(bytes).ok()?.lines();
     if lines.next()?.strip_prefix("version:")?.trim() != "0" {
         return None;

@@ -16,19 +16,33 @@ use std::path::Path;
 use env::Env;
 use records::{Offset, crc};
 
-use crate::damage::{Damage, Hole};
+use crate::damage::{Damage, DamagedRegion};
 use crate::error::LogError;
 use crate::examine::DamagedPart;
 use crate::files;
 use crate::names;
 
-/// Largest file that is read, in bytes. It has room for 100,000 ranges.
-const FILE_MAX: u64 = 16 << 20;
+/// Largest file that is read, in bytes. That is enough for 100,000 ranges.
+const FILE_BYTES_MAX: u64 = 16 << 20;
 
 impl Damage {
-    pub(crate) fn of(flaw: DamagedPart, segment: Offset, found_ms: i64) -> Damage {
-        let DamagedPart { position, end_position, first, end, what } = flaw;
-        Damage { segment, position, end_position, first, end, found_ms, what }
+    /// The damaged range for a `part` that a check of the given segment has found.
+    pub(crate) fn from_part(
+        part: DamagedPart,
+        segment_base_offset: Offset,
+        detected_at_ms: i64,
+    ) -> Damage {
+        let DamagedPart { position, end_position, first: start_offset, end: end_offset, what } =
+            part;
+        Damage {
+            segment: segment_base_offset,
+            position,
+            end_position,
+            first: start_offset,
+            end: end_offset,
+            found_ms: detected_at_ms,
+            what,
+        }
     }
 }
 
@@ -48,97 +62,110 @@ impl Quarantine {
     }
 
     /// The range that contains `offset`.
+    #[deprecated = "RN:pub:8385173:of:range_at"]
     pub fn of(&self, offset: Offset) -> Option<&Damage> {
         self.ranges.iter().find(|range| range.first <= offset && offset < range.end)
     }
 
     /// The start of the next damaged range after `offset`. Reading can continue up to there.
+    #[deprecated = "RN:pub:7180055:next_after:next_range_start"]
     pub fn next_after(&self, offset: Offset) -> Option<Offset> {
-        let firsts = self.ranges.iter().map(|range| range.first);
-        firsts.filter(|first| *first > offset).min()
+        let starts = self.ranges.iter().map(|range| range.first);
+        starts.filter(|start| *start > offset).min()
     }
 
-    /// The damaged or missing parts of a segment's file.
-    pub fn holes(&self, segment: Offset) -> Option<Vec<Hole>> {
-        let of_it = self.ranges.iter().filter(|range| range.segment == segment);
-        let hole = |range: &Damage| Hole {
+    /// The damaged or missing parts of the file of the segment with this base offset, which reads skip. `None` if it has none.
+    #[deprecated = "RN:pub:9887293:holes:damaged_regions"]
+    pub fn holes(&self, base_offset: Offset) -> Option<Vec<DamagedRegion>> {
+        let segment_ranges = self.ranges.iter().filter(|range| range.segment == base_offset);
+        let to_region = |range: &Damage| DamagedRegion {
             position: range.position,
             end_position: range.end_position,
             end: range.end,
         };
-        let holes: Vec<Hole> = of_it.map(hole).collect();
-        (!holes.is_empty()).then_some(holes)
+        let regions: Vec<DamagedRegion> = segment_ranges.map(to_region).collect();
+        (!regions.is_empty()).then_some(regions)
     }
 
-    /// Adds a range and merges it with the ranges it overlaps. Returns `None` if a known range
-    /// covers it.
-    pub fn add(&mut self, new: &Damage) -> Option<&Damage> {
-        let covers = |known: &Damage| {
-            known.segment == new.segment
-                && known.position <= new.position
-                && known.end_position >= new.end_position
-                && known.first <= new.first
-                && known.end >= new.end
+    /// Adds a damaged range, merged with the ranges of its segment that it overlaps, and returns the result. Returns `None` if an existing range already covers it.
+    pub fn add(&mut self, new_range: &Damage) -> Option<&Damage> {
+        let covers = |existing: &Damage| {
+            existing.segment == new_range.segment
+                && existing.position <= new_range.position
+                && existing.end_position >= new_range.end_position
+                && existing.first <= new_range.first
+                && existing.end >= new_range.end
         };
         if self.ranges.iter().any(covers) {
             return None;
         }
 
-        let mut merged = new.clone();
-        self.ranges.retain(|known| {
-            let is_disjoint = known.segment != merged.segment
-                || known.position >= merged.end_position.max(merged.position + 1)
-                || known.end_position.max(known.position + 1) <= merged.position;
+        let mut merged = new_range.clone();
+        self.ranges.retain(|existing| {
+            // A range of missing records has no bytes. It counts as one byte long, so that it can overlap.
+            let is_disjoint = existing.segment != merged.segment
+                || existing.position >= merged.end_position.max(merged.position + 1)
+                || existing.end_position.max(existing.position + 1) <= merged.position;
             if !is_disjoint {
-                merged.position = merged.position.min(known.position);
-                merged.end_position = merged.end_position.max(known.end_position);
-                merged.first = merged.first.min(known.first);
-                merged.end = merged.end.max(known.end);
+                merged.position = merged.position.min(existing.position);
+                merged.end_position = merged.end_position.max(existing.end_position);
+                merged.first = merged.first.min(existing.first);
+                merged.end = merged.end.max(existing.end);
             }
             is_disjoint
         });
 
         let sort_key = |range: &Damage| (range.first, range.segment, range.position);
-        let at = self.ranges.partition_point(|known| sort_key(known) < sort_key(&merged));
-        self.ranges.insert(at, merged);
-        self.ranges.get(at)
+        let insert_index =
+            self.ranges.partition_point(|existing| sort_key(existing) < sort_key(&merged));
+        self.ranges.insert(insert_index, merged);
+        self.ranges.get(insert_index)
     }
 
-    /// Removes the ranges that do not satisfy `fits`. Returns whether there were any.
-    pub fn retain(&mut self, fits: impl Fn(&Damage) -> bool) -> bool {
-        let before = self.ranges.len();
-        self.ranges.retain(fits);
-        self.ranges.len() != before
+    /// Removes the ranges that do not satisfy `should_retain`. Returns whether there were any.
+    pub fn retain(&mut self, should_retain: impl Fn(&Damage) -> bool) -> bool {
+        let len_before = self.ranges.len();
+        self.ranges.retain(should_retain);
+        self.ranges.len() != len_before
     }
 
-    /// The content of the file.
+    /// Formats the `quarantine` file, which lists a partition's damaged ranges: the version 0, a count, a line for each range, and a checksum.
     pub fn encode(&self) -> String {
         let mut text = format!("0\n{}\n", self.ranges.len());
         for range in &self.ranges {
-            let Damage { segment, position, end_position, first, end, found_ms, what } = range;
+            let Damage {
+                segment: segment_base_offset,
+                position,
+                end_position,
+                first: start_offset,
+                end: end_offset,
+                found_ms: detected_at_ms,
+                what,
+            } = range;
             let what = what.replace(['\n', '\r'], " ");
             // Writing to a string cannot fail.
             let _ = writeln!(
                 text,
-                "{segment} {position} {end_position} {first} {end} {found_ms} {what}"
+                "{segment_base_offset} {position} {end_position} {start_offset} {end_offset} {detected_at_ms} {what}"
             );
         }
 
-        let sum = crc::crc32c(text.as_bytes());
-        let _ = writeln!(text, "crc32c {sum:08x}");
+        let checksum = crc::crc32c(text.as_bytes());
+        let _ = writeln!(text, "crc32c {checksum:08x}");
         text
     }
 
-    /// Parses the content of the file. Returns `None` if it is damaged.
+    /// Parses the `quarantine` file, which lists a partition's damaged ranges. Returns `None` if the file itself is damaged.
     pub fn decode(bytes: &[u8]) -> Option<Quarantine> {
         let text = std::str::from_utf8(bytes).ok()?;
-        let (covered, sum) = text.strip_suffix('\n')?.rsplit_once('\n')?;
-        let covered = text.get(..=covered.len())?;
-        if sum != format!("crc32c {:08x}", crc::crc32c(covered.as_bytes())) {
+        let (checksummed_text, checksum_line) = text.strip_suffix('\n')?.rsplit_once('\n')?;
+        // The checksum includes the line break before its own line.
+        let checksummed_text = text.get(..=checksummed_text.len())?;
+        if checksum_line != format!("crc32c {:08x}", crc::crc32c(checksummed_text.as_bytes())) {
             return None;
         }
 
-        let mut lines = covered.lines();
+        let mut lines = checksummed_text.lines();
         if lines.next()? != "0" {
             return None;
         }
@@ -148,11 +175,10 @@ impl Quarantine {
         (ranges.len() == count).then_some(Quarantine { ranges })
     }
 
-    /// Reads the file in a partition directory. The result is empty if there is no file, and `None`
-    /// if the file is damaged.
+    /// Reads the list of damaged ranges in a partition directory. The result is empty if there is no file, and `None` if the file itself is damaged.
     pub fn read(env: &Env, dir: &Path) -> Result<Option<Quarantine>, LogError> {
         let path = dir.join(names::QUARANTINE);
-        match env.disk.read(&path, FILE_MAX) {
+        match env.disk.read(&path, FILE_BYTES_MAX) {
             Ok(bytes) => Ok(Quarantine::decode(&bytes)),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 Ok(Some(Quarantine::default()))
@@ -161,7 +187,7 @@ impl Quarantine {
         }
     }
 
-    /// Replaces the file with the current list, or removes it if the list is empty.
+    /// Durably replaces the list of damaged ranges in a partition directory, or removes the file if the list is empty.
     pub fn write(&self, env: &Env, dir: &Path) -> Result<(), LogError> {
         let path = dir.join(names::QUARANTINE);
         if self.is_empty() {

@@ -30,71 +30,84 @@ use parking_lot::Mutex;
 use records::Offset;
 use uuid::Uuid;
 
-use self::opening::Opening;
-use self::segments::matches_rest;
-use self::swaps::is_left;
-use crate::catalogue::{CleanClose, Marks};
+use self::opening::LogRecovery;
+use self::segments::matches_clean_close;
+use self::swaps::is_compaction_leftover;
+use crate::catalogue::{CheckpointOffsets, CleanClose};
 use crate::compact::state::CompactionState;
 use crate::config::LogConfig;
-use crate::epochs::{ListedEpochs, OpenEpochs};
+use crate::epochs::{SharedEpochCache, StoredEpochs};
 use crate::error::LogError;
-use crate::handles::{Handles, HeldFile};
-use crate::journal::joined::JournalHandle;
-use crate::keys::runs::Keys;
-use crate::log::suspects::Suspects;
-use crate::log::unsynced::Unsynced;
-use crate::log::{Log, Writer, indexed_of};
+use crate::free_space::FreeSpace;
+use crate::handles::{FileHandleBudget, UnsyncedFile};
+use crate::journal::handle::JournalHandle;
+use crate::keys::runs::KeyIndex;
+use crate::log::suspects::SuspectSegments;
+use crate::log::unsynced::UnsyncedState;
+use crate::log::{Log, LogWriter, pack_index_checksum};
 use crate::quarantine::Quarantine;
-use crate::room::FreeSpace;
-use crate::segment::{SegmentCache, first_timestamp};
+use crate::segment::{SegmentCache, read_first_timestamp};
 
 /// What the log directory knows about a log before it is opened.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct OpenState {
-    /// The log was closed cleanly, so its files are valid unless `rest` does not match them.
+    /// The log was closed cleanly, so its files are valid unless `clean_close` does not match them.
+    #[deprecated = "RN:pub:1693460:clean:is_clean"]
     pub clean: bool,
     /// The state of the log when it was closed. If the last segment is different now, the log was
     /// used since.
+    #[deprecated = "RN:pub:3032958:rest:clean_close"]
     pub rest: Option<CleanClose>,
     /// The log start, and how far the log is durable.
-    pub marks: Marks,
+    #[deprecated = "RN:pub:4920714:marks:offsets"]
+    pub marks: CheckpointOffsets,
     /// The checksum of the durable index files.
+    #[deprecated = "RN:pub:9600737:index:index_checksum"]
     pub index: Option<u32>,
     /// The leader epochs in the catalogue, and the offset up to which they, or those in Kafka's
     /// file, are valid.
-    pub epochs: Option<ListedEpochs>,
+    pub epochs: Option<StoredEpochs>,
+    #[deprecated = "RN:pub:6695817:epochs_to:epochs_valid_end"]
     pub epochs_to: Offset,
     /// The log had quarantined ranges.
     pub is_damaged: bool,
     /// The journal, which makes small appends durable.
     pub journal: Option<JournalHandle>,
     /// The error that fenced the log directory. Shared by all its logs.
+    #[deprecated = "RN:pub:5706228:fence:fatal_error"]
     pub fence: Arc<OnceLock<LogError>>,
     /// The free space of the disk.
+    #[deprecated = "RN:pub:6005666:room:free_space"]
     pub room: Option<Arc<FreeSpace>>,
     /// Reads report segments here when they find damage.
-    pub suspects: Option<Arc<Suspects>>,
+    #[deprecated = "RN:pub:7945528:suspects:suspect_segments"]
+    pub suspects: Option<Arc<SuspectSegments>>,
     /// The open files of the log directory. This log is already counted.
-    pub handles: Arc<Handles>,
+    #[deprecated = "RN:pub:3320159:handles:handle_budget"]
+    pub handles: Arc<FileHandleBudget>,
 }
 
 impl Log {
-    /// Opens or creates a log, and recovers it if it was not closed cleanly. Everything before
-    /// `recovery_point` is known to be durable.
+    /// Opens or creates a log on its own, outside of a log directory. Recovers it unless it was closed cleanly (`is_clean`). Everything before `recovery_point` is known to be durable.
     pub fn open(
         env: &Env,
         dir: &Path,
         topic_id: Uuid,
         config: LogConfig,
-        clean: bool,
+        is_clean: bool,
         recovery_point: Offset,
     ) -> Result<Log, LogError> {
-        let marks = Marks { recovery_point, ..Marks::default() };
-        let state = OpenState { clean, marks, epochs_to: recovery_point, ..OpenState::default() };
+        let offsets = CheckpointOffsets { recovery_point, ..CheckpointOffsets::default() };
+        let state = OpenState {
+            clean: is_clean,
+            marks: offsets,
+            epochs_to: recovery_point,
+            ..OpenState::default()
+        };
         Log::open_with(env, dir, topic_id, Arc::new(config), state)
     }
 
-    /// Like [`Log::open`], with everything that the log directory knows about the log.
+    /// Opens or creates the log in `dir`, and recovers it unless `state` shows a clean close. Finishes interrupted operations, checks the segments after the recovery point, truncates a torn tail, quarantines damage in durable records, and restores leader epochs, producers and transactions.
     pub(crate) fn open_with(
         env: &Env,
         dir: &Path,
@@ -103,119 +116,130 @@ impl Log {
         state: OpenState,
     ) -> Result<Log, LogError> {
         let disk = &*env.disk;
-        let Marks { log_start, recovery_point, durable_end } = state.marks;
-        let mut opening = Opening {
+        let CheckpointOffsets { log_start, recovery_point, durable_end } = state.marks;
+        let mut recovery = LogRecovery {
             env,
             dir,
-            interval: config.index_interval_bytes,
-            expiration_ms: config.producer_id_expiration_ms,
-            clean: state.clean,
-            index: state.index,
-            epochs: state.epochs,
-            epochs_to: state.epochs_to,
-            indexed: None,
-            covered: 0,
-            snapshot_at: None,
+            index_interval_bytes: config.index_interval_bytes,
+            producer_expiration_ms: config.producer_id_expiration_ms,
+            is_clean: state.clean,
+            stored_index_checksum: state.index,
+            stored_epochs: state.epochs,
+            epochs_valid_end: state.epochs_to,
+            valid_index_checksum: None,
+            indexed_position: 0,
+            snapshot_offset: None,
             recovery_point,
-            durable: recovery_point.max(durable_end),
+            durable_end: recovery_point.max(durable_end),
             durability: config.durability,
             is_compacted: config.cleanup.compact,
             journal: state.journal.as_ref(),
-            pending: Vec::new(),
-            synced: Vec::new(),
-            small: Vec::new(),
+            pending_files: Vec::new(),
+            unsynced_segments: Vec::new(),
+            small_files: Vec::new(),
             names_changed: false,
-            cut: false,
+            has_truncated: false,
             quarantine: Quarantine::default(),
-            found: Vec::new(),
-            is_remade: false,
-            fence: &state.fence,
+            new_damage: Vec::new(),
+            expects_quarantine: state.is_damaged,
+            must_rebuild_quarantine: false,
+            fatal_error: &state.fence,
         };
-        let created = !disk.exists(dir);
-        if created {
-            opening.check_fence()?;
+        let is_new_dir = !disk.exists(dir);
+        if is_new_dir {
+            recovery.ensure_not_fenced()?;
             disk.create_private_dir(dir)
-                .map_err(|error| LogError::of_write(dir, "create", error))?;
+                .map_err(|error| LogError::from_write(dir, "create", error))?;
         }
-        let mut names = opening.names()?;
-        let log_start = match opening.finish_restart(&names)? {
-            Some(restarted) => {
-                names = opening.names()?;
-                restarted
+        let mut dir_entries = recovery.list_dir()?;
+        let log_start = match recovery.finish_restart(&dir_entries)? {
+            Some(restart_offset) => {
+                dir_entries = recovery.list_dir()?;
+                restart_offset
             }
             None => log_start,
         };
-        if names.iter().any(|entry| is_left(&entry.name)) {
-            opening.finish_swaps(&names)?;
-            names = opening.names()?;
+        if dir_entries.iter().any(|entry| is_compaction_leftover(&entry.name)) {
+            recovery.finish_swaps(&dir_entries)?;
+            dir_entries = recovery.list_dir()?;
         }
-        opening.load_quarantine(&names, state.is_damaged)?;
-        let mut found = opening.segments(&names)?;
-        opening.clean = opening.clean && state.rest.is_none_or(|rest| matches_rest(&found, rest));
-        if !opening.clean || found.is_empty() {
-            opening.check_fence()?;
+        recovery.load_quarantine(&dir_entries)?;
+        let mut segment_files = recovery.list_segment_files(&dir_entries)?;
+        recovery.is_clean = recovery.is_clean
+            && state
+                .rest
+                .is_none_or(|clean_close| matches_clean_close(&segment_files, clean_close));
+        if !recovery.is_clean || segment_files.is_empty() {
+            recovery.ensure_not_fenced()?;
         }
-        let unsynced_metadata = opening.check_metadata(topic_id)?;
-        opening.remove_leftovers(&names, log_start)?;
-        opening.drop_deleted(&mut found, log_start)?;
-        opening.sync_snapshot_later(&found)?;
-        let (segments, writer_file) = opening.load_segments(found, log_start)?;
-        let (Some(first), Some(active)) = (segments.first(), segments.last()) else {
+        let is_metadata_dirty = recovery.check_metadata(topic_id)?;
+        recovery.remove_leftovers(&dir_entries, log_start)?;
+        recovery.remove_segments_below_start(&mut segment_files, log_start)?;
+        recovery.queue_snapshot_sync(&segment_files)?;
+        let (segments, writer_file) = recovery.load_segments(segment_files, log_start)?;
+        let (Some(first_segment), Some(active_segment)) = (segments.first(), segments.last())
+        else {
             return Err(LogError::Closed);
         };
-        let log_end = active.extent().next;
-        opening.check_end(log_end)?;
-        let log_start = match opening.quarantine.of(log_start) {
+        let log_end = active_segment.extent().next;
+        recovery.check_log_end(log_end)?;
+        let log_start = match recovery.quarantine.of(log_start) {
             // The segments at the log start are missing.
             Some(_) => log_start,
-            None => first.base.max(log_start).min(log_end),
+            None => first_segment.base.max(log_start).min(log_end),
         };
-        let is_start_decided = opening.name_start(&names, first.base, log_start)?;
-        opening.settle_quarantine(&segments, log_start, log_end)?;
-        let epochs = opening.load_epochs(&names, &segments, log_start, log_end)?;
+        let is_start_explicit =
+            recovery.update_start_file(&dir_entries, first_segment.base, log_start)?;
+        recovery.save_quarantine(&segments, log_start, log_end)?;
+        let epochs = recovery.load_epochs(&dir_entries, &segments, log_start, log_end)?;
         let (producers, transactions) = loop {
-            match opening.load_producers(&segments, log_start, log_end) {
+            match recovery.load_producers(&segments, log_start, log_end) {
                 Err(LogError::Damaged { path, .. })
-                    if opening.finds_more_damage(&segments, &path)? =>
+                    // Rebuilding the producer state reads batches that were trusted so far. After new damage is quarantined, try again without it.
+                    if recovery.quarantine_new_damage(&segments, &path)? =>
                 {
-                    opening.settle_quarantine(&segments, log_start, log_end)?;
+                    recovery.save_quarantine(&segments, log_start, log_end)?;
                 }
-                loaded => break loaded?,
+                result => break result?,
             }
         };
-        let Opening { clean, recovery_point, durable, .. } = opening;
+        let LogRecovery { is_clean, recovery_point, durable_end: known_durable_end, .. } = recovery;
         // Nothing exists before the log start that could be lost.
-        let mark = |unclean: Offset| if clean { log_end } else { unclean }.max(log_start);
-        let synced_end = mark(recovery_point);
-        let durable_end = mark(durable);
+        let end_after_open =
+            |end_if_unclean: Offset| if is_clean { log_end } else { end_if_unclean }.max(log_start);
+        let synced_end = end_after_open(recovery_point);
+        let durable_end = end_after_open(known_durable_end);
 
-        let first_timestamp = first_timestamp(&*writer_file, active)?;
-        let writer = Writer {
-            active: active.clone(),
+        let first_timestamp = read_first_timestamp(&*writer_file, active_segment)?;
+        let writer = LogWriter {
+            active: active_segment.clone(),
             file: writer_file,
             producers,
-            unsynced: Unsynced {
-                files: opening.synced.drain(..).map(HeldFile::from).collect(),
-                small: std::mem::take(&mut opening.small),
-                metadata: unsynced_metadata,
-                pending: std::mem::take(&mut opening.pending),
+            unsynced: UnsyncedState {
+                files: recovery.unsynced_segments.drain(..).map(UnsyncedFile::from).collect(),
+                small: std::mem::take(&mut recovery.small_files),
+                metadata: is_metadata_dirty,
+                pending: std::mem::take(&mut recovery.pending_files),
                 // A killed process may have left file names and small files that are not synced.
-                names: created || opening.names_changed || !clean,
-                directory: created || !clean,
-                ..Unsynced::default()
+                names: is_new_dir || recovery.names_changed || !is_clean,
+                directory: is_new_dir || !is_clean,
+                ..UnsyncedState::default()
             },
-            indexed: if clean { opening.covered(active.base) } else { 0 },
-            settled: clean.then_some(log_end),
+            indexed: if is_clean {
+                recovery.indexed_and_snapshotted_position(active_segment.base)
+            } else {
+                0
+            },
+            settled: is_clean.then_some(log_end),
             extra_snapshot: None,
             reserved: 0,
             first_timestamp,
             opened_ms: env.clock.wall_ms(),
         };
-        // Records that came from the journal are durable there, and a checkpoint will sync them.
-        // Only other recovered records need a sync now.
-        let recovered = opening.cut || (!clean && log_end > durable_end);
-        let quarantine = opening.published();
-        let is_remade = opening.is_remade;
+        // Records that came from the write-ahead journal are durable there, and a checkpoint will sync them. Only other recovered records need a sync now.
+        let needs_sync = recovery.has_truncated || (!is_clean && log_end > durable_end);
+        let quarantine = recovery.take_quarantine();
+        let must_rebuild_quarantine = recovery.must_rebuild_quarantine;
         let log = Log {
             env: env.clone(),
             dir: dir.to_owned(),
@@ -224,41 +248,41 @@ impl Log {
             segments: ArcSwap::from_pointee(segments.clone()),
             log_start: AtomicI64::new(log_start.0),
             log_end: AtomicI64::new(log_end.0),
-            indexed: AtomicU64::new(indexed_of(opening.indexed)),
+            index_checksum: AtomicU64::new(pack_index_checksum(recovery.valid_index_checksum)),
             durable_end: AtomicI64::new(durable_end.min(log_end).0),
             synced_end: AtomicI64::new(synced_end.min(log_end).0),
-            epochs: OpenEpochs::new(epochs),
+            epochs: SharedEpochCache::new(epochs),
             transactions,
             writer: Mutex::new(writer),
-            syncing: env::thread::LongLock::default(),
-            warm: Mutex::new(SegmentCache::default()),
-            doomed: Mutex::new(Vec::new()),
-            fence: state.fence,
+            sync_lock: env::thread::LongLock::default(),
+            segment_cache: Mutex::new(SegmentCache::default()),
+            pending_deletions: Mutex::new(Vec::new()),
+            fatal_error: state.fence,
             journal: state.journal,
-            room: state.room,
-            closed: AtomicBool::new(false),
-            deleted: AtomicBool::new(false),
-            used: AtomicU64::new(state.handles.now()),
-            handles: state.handles,
+            free_space: state.room,
+            is_closed: AtomicBool::new(false),
+            is_deleted: AtomicBool::new(false),
+            last_used: AtomicU64::new(state.handles.now()),
+            handle_budget: state.handles,
             listener: Mutex::new(None),
-            queued: AtomicBool::new(false),
+            is_queued_for_sync: AtomicBool::new(false),
             compaction: CompactionState::default(),
-            keys: Keys::found(&names, log_end),
-            replayed_with: quarantine.clone().into(),
-            is_start_decided: AtomicBool::new(is_start_decided),
+            key_index: KeyIndex::found(&dir_entries, log_end),
+            quarantine_at_replay: quarantine.clone().into(),
+            is_start_explicit: AtomicBool::new(is_start_explicit),
             quarantine: ArcSwapOption::new(quarantine),
-            suspects: state.suspects,
+            suspect_segments: state.suspects,
         };
-        if recovered {
+        if needs_sync {
             tracing::info!(
                 log = %dir.display(), %log_end, %recovery_point,
                 "recovered a log that was not closed cleanly"
             );
-            let _one_at_a_time = log.syncing.lock();
+            let _guard = log.sync_lock.lock();
             log.sync_locked()?;
         }
-        if is_remade {
-            log.remake_quarantine()?;
+        if must_rebuild_quarantine {
+            log.rebuild_quarantine()?;
         }
         Ok(log)
     }

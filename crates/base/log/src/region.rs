@@ -16,12 +16,12 @@ use records::{LeaderEpoch, Offset};
 
 use crate::fresh::Freshness;
 use crate::page_cache::is_cached;
-use crate::walk::{BatchWalk, WalkError, in_order, to_usize};
+use crate::walk::{BatchWalk, WalkError, check_offset_order, to_usize};
 
 /// Consecutive bytes of batches. A holder may narrow it with `position` and `len`.
 #[derive(Clone, Debug)]
 pub struct Region {
-    source: Source,
+    source: RegionSource,
     /// The position at which the region begins, in its buffer or file.
     pub position: u64,
     /// The length of the region in bytes.
@@ -29,7 +29,7 @@ pub struct Region {
 }
 
 #[derive(Clone, Debug)]
-enum Source {
+enum RegionSource {
     Buffer(Bytes),
     File(Arc<FreshBatches>),
 }
@@ -39,16 +39,17 @@ enum Source {
 pub(crate) struct FreshBatches {
     pub file: Arc<dyn File>,
     pub freshness: Arc<Freshness>,
-    pub start: Boundary,
-    pub end: Boundary,
+    pub start: BatchBoundary,
+    pub end: BatchBoundary,
     pub epoch: Option<LeaderEpoch>,
     /// Where the last verification ended, so that the next part need not begin at `start`.
-    pub resume: Mutex<Boundary>,
+    #[deprecated = "RN:pub:3881041:resume:verified_up_to"]
+    pub resume: Mutex<BatchBoundary>,
 }
 
-/// A place between two batches.
+/// A position between two batches, with its offset.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Boundary {
+pub(crate) struct BatchBoundary {
     pub position: u32,
     pub offset: Offset,
 }
@@ -56,15 +57,16 @@ pub(crate) struct Boundary {
 impl Region {
     /// A region for bytes that are in memory.
     #[must_use]
+    #[deprecated = "RN:pub:7028265:of:from_bytes"]
     pub fn of(bytes: Bytes) -> Region {
-        Region { position: 0, len: bytes.len(), source: Source::Buffer(bytes) }
+        Region { position: 0, len: bytes.len(), source: RegionSource::Buffer(bytes) }
     }
 
-    pub(crate) fn of_fresh(batches: FreshBatches) -> Region {
+    pub(crate) fn from_fresh(batches: FreshBatches) -> Region {
         Region {
             position: batches.start.position.into(),
             len: to_usize(batches.end.position - batches.start.position),
-            source: Source::File(Arc::new(batches)),
+            source: RegionSource::File(Arc::new(batches)),
         }
     }
 
@@ -78,8 +80,12 @@ impl Region {
     #[must_use]
     pub fn is_followed_by(&self, next: &Region) -> bool {
         let has_same_source = match (&self.source, &next.source) {
-            (Source::Buffer(ours), Source::Buffer(other)) => std::ptr::eq(&**ours, &**other),
-            (Source::File(ours), Source::File(other)) => Arc::ptr_eq(ours, other),
+            (RegionSource::Buffer(source), RegionSource::Buffer(next_source)) => {
+                std::ptr::eq(&**source, &**next_source)
+            }
+            (RegionSource::File(source), RegionSource::File(next_source)) => {
+                Arc::ptr_eq(source, next_source)
+            }
             _ => false,
         };
         has_same_source && self.position + self.len as u64 == next.position
@@ -88,17 +94,18 @@ impl Region {
     /// Whether holding the region holds its bytes in the memory of this process.
     #[must_use]
     pub fn is_buffer(&self) -> bool {
-        matches!(self.source, Source::Buffer(_))
+        matches!(self.source, RegionSource::Buffer(_))
     }
 
-    /// The file from which the region may be sent right now, without verification.
+    /// The file from which the region may be sent with `sendfile` right now, without verification. That is allowed only while its bytes are *fresh*: just written by this process, and never evicted from the page cache.
     #[must_use]
+    #[deprecated = "RN:pub:2165315:fresh_file:zero_copy_file"]
     pub fn fresh_file(&self) -> Option<&dyn File> {
         match &self.source {
-            Source::File(batches) if batches.freshness.covers(self.position) => {
+            RegionSource::File(batches) if batches.freshness.covers(self.position) => {
                 Some(&*batches.file)
             }
-            Source::File(_) | Source::Buffer(_) => None,
+            RegionSource::File(_) | RegionSource::Buffer(_) => None,
         }
     }
 
@@ -109,18 +116,18 @@ impl Region {
         self.fresh_file().is_some_and(|file| is_cached(file, self.position, len.min(self.len)))
     }
 
-    /// Returns the bytes. May wait for the disk, and fails with `InvalidData` if it finds damage.
+    /// Returns the region's bytes. If they have to come from the disk, waits for it and verifies them, and fails with `InvalidData` if it finds damage.
     pub fn load(&self) -> io::Result<Bytes> {
         match (self.load_in_memory()?, &self.source) {
             (Some(bytes), _) => Ok(bytes),
-            (None, Source::File(batches)) => batches.reload(self.range()),
-            (None, Source::Buffer(_)) => Err(io::ErrorKind::UnexpectedEof.into()),
+            (None, RegionSource::File(batches)) => batches.reload(self.range()),
+            (None, RegionSource::Buffer(_)) => Err(io::ErrorKind::UnexpectedEof.into()),
         }
     }
 
-    /// Returns the bytes, or `None` if they have to be read and verified again.
+    /// Returns the region's bytes without waiting for the disk. `None` if they are in a file and no longer *fresh* (just written, and never evicted from the page cache), so that they have to be read and verified again.
     pub fn load_in_memory(&self) -> io::Result<Option<Bytes>> {
-        if let Source::Buffer(buffer) = &self.source {
+        if let RegionSource::Buffer(buffer) = &self.source {
             let part = buffer.get(self.range()).ok_or(io::ErrorKind::UnexpectedEof)?;
             // A part is copied, because it would keep more memory alive than its holder counts.
             let is_whole = part.len() == buffer.len();
@@ -128,10 +135,10 @@ impl Region {
         }
 
         let Some(file) = self.fresh_file() else { return Ok(None) };
-        let cached: &dyn File = &CachedOnly(file);
+        let cache_only_file: &dyn File = &CachedOnly(file);
         let mut bytes = vec![0; self.len];
-        match cached.read_exact_at(&mut bytes, self.position) {
-            // A short read is a miss, although the rest may have arrived for the next attempt.
+        match cache_only_file.read_exact_at(&mut bytes, self.position) {
+            // A short read is a cache miss, although the rest may have arrived for the next attempt. So check again that the bytes are fresh.
             Ok(()) => Ok(self.fresh_file().map(|_| bytes.into())),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(None),
             Err(error) => Err(error),
@@ -145,9 +152,9 @@ impl Region {
 }
 
 impl FreshBatches {
-    /// Returns the bytes at `wanted`, after verifying every batch that overlaps them.
-    fn reload(&self, wanted: Range<usize>) -> io::Result<Bytes> {
-        self.copy_verified(wanted).map_err(|error| match error {
+    /// Reads the bytes at `positions` from the file again, after verifying every batch that overlaps them. Damage becomes an `InvalidData` error.
+    fn reload(&self, positions: Range<usize>) -> io::Result<Bytes> {
+        self.copy_verified(positions).map_err(|error| match error {
             WalkError::Io(error) => error,
             WalkError::Damaged { position, what } => io::Error::new(
                 io::ErrorKind::InvalidData,
@@ -156,35 +163,40 @@ impl FreshBatches {
         })
     }
 
-    fn copy_verified(&self, wanted: Range<usize>) -> Result<Bytes, WalkError> {
-        let resume = *self.resume.lock();
-        let start = if to_usize(resume.position) <= wanted.start { resume } else { self.start };
+    /// Copies the bytes at `positions` from the segment file, and checks the checksum, offsets and leader epoch of every batch that overlaps them. Continues where the last call ended, if that is not too late.
+    fn copy_verified(&self, positions: Range<usize>) -> Result<Bytes, WalkError> {
+        let last_boundary = *self.resume.lock();
+        let start = if to_usize(last_boundary.position) <= positions.start {
+            last_boundary
+        } else {
+            self.start
+        };
         let mut walk = BatchWalk::new(&*self.file, start.position, self.end.position);
         let mut previous_end = start.offset;
-        let mut bytes = Vec::with_capacity(wanted.len());
+        let mut bytes = Vec::with_capacity(positions.len());
         while let Some((position, batch)) = walk.next()? {
             let header = &batch.header;
-            in_order(position, previous_end, header.base_offset)?;
-            in_order(position, header.next_offset(), self.end.offset)?;
+            check_offset_order(position, previous_end, header.base_offset)?;
+            check_offset_order(position, header.next_offset(), self.end.offset)?;
             if self.epoch.is_some_and(|epoch| epoch != header.leader_epoch) {
                 let what = format!("the leader epoch has changed to {}", header.leader_epoch);
                 return Err(WalkError::Damaged { position, what });
             }
 
-            // The batch after the wanted bytes only confirms the offsets of the one before it.
-            let begin = to_usize(position);
-            if begin >= wanted.end {
+            // The batch after the requested bytes only confirms the offsets of the one before it.
+            let batch_start = to_usize(position);
+            if batch_start >= positions.end {
                 break;
             }
 
-            let overlap =
-                wanted.start.saturating_sub(begin)..batch.bytes.len().min(wanted.end - begin);
+            let overlap = positions.start.saturating_sub(batch_start)
+                ..batch.bytes.len().min(positions.end - batch_start);
             bytes.extend_from_slice(batch.bytes.get(overlap).unwrap_or_default());
-            *self.resume.lock() = Boundary { position, offset: previous_end };
+            *self.resume.lock() = BatchBoundary { position, offset: previous_end };
             previous_end = header.next_offset();
         }
 
-        if bytes.len() < wanted.len() {
+        if bytes.len() < positions.len() {
             return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
         }
         Ok(bytes.into())

@@ -8,30 +8,30 @@ use uuid::Uuid;
 
 use crate::catalogue::{Catalogue, CleanClose};
 use crate::checkpoint;
-use crate::index::Index;
-use crate::keys::file::Table;
-use crate::partition_metadata::{metadata_text, parse_metadata};
+use crate::index::SegmentIndex;
+use crate::keys::file::RunTable;
+use crate::partition_metadata::{format_partition_metadata, parse_topic_id};
 
 /// Both index files of a segment with `size` bytes.
 #[must_use]
 pub fn index(offsets: &[u8], times: &[u8], size: u32) -> Option<(Vec<u8>, Vec<u8>)> {
-    Some(Index::decode(offsets, times, size)?.encode())
+    Some(SegmentIndex::decode(offsets, times, size)?.encode())
 }
 
-/// Writes a run of the index of keys again, into an empty file.
-pub fn keys(from: &dyn File, to: &dyn File) -> Option<()> {
-    let table = Table::read(from).ok()?;
-    let entries = table.entries(from).ok()?;
+/// For fuzzing: decodes the key index file `source`, and encodes it again into the empty file `target`. `None` if it is invalid.
+pub fn keys(source: &dyn File, target: &dyn File) -> Option<()> {
+    let table = RunTable::read(source).ok()?;
+    let entries = table.entries(source).ok()?;
     for entry in entries.iter().take(8) {
         let _ = table.blocks_with(&(*entry..=*entry));
     }
-    table.head.write(to, &entries).ok()
+    table.head.write(target, &entries).ok()
 }
 
 /// Creates a journal entry with any body.
 #[must_use]
-pub fn journal_entry(directory: Uuid, sequence: u64, body: &[u8]) -> Vec<u8> {
-    crate::journal::entry_of(directory, sequence, body)
+pub fn journal_entry(directory_id: Uuid, sequence: u64, body: &[u8]) -> Vec<u8> {
+    crate::journal::build_entry(directory_id, sequence, body)
 }
 
 /// A checkpoint file.
@@ -44,37 +44,36 @@ pub fn checkpoint(bytes: &[u8]) -> Option<String> {
 /// The catalogue.
 #[must_use]
 pub fn catalogue(bytes: &[u8]) -> Option<Vec<u8>> {
-    Catalogue::decode(bytes).ok().map(|known| known.encode())
+    Catalogue::decode(bytes).ok().map(|catalogue| catalogue.encode())
 }
 
-/// Changes a catalogue so that it needs nothing from the journal, and every partition is at rest
-/// with the log end `end` and the given last segment.
+/// For tests: changes an encoded catalogue (the file with every partition's state) so that it needs nothing from the journal, and every partition looks closed cleanly, with this log end and last segment. `None` if the input is invalid.
 #[must_use]
 pub fn catalogue_at_rest(
     bytes: &[u8],
-    end: Offset,
-    last_base: Offset,
-    last_size: u32,
+    log_end: Offset,
+    last_base_offset: Offset,
+    last_segment_size: u32,
 ) -> Option<Vec<u8>> {
-    let mut known = Catalogue::decode(bytes).ok()?;
-    known.journal_start = u64::MAX / 2;
-    for listed in known.topics.values_mut().flat_map(|topic| topic.partitions.values_mut()) {
-        listed.marks.recovery_point = end;
-        listed.epochs_to = end;
-        listed.marks.durable_end = end;
-        listed.rest = Some(CleanClose {
-            last_base,
-            last_size,
-            bytes: u64::from(last_size),
+    let mut catalogue = Catalogue::decode(bytes).ok()?;
+    catalogue.journal_start = u64::MAX / 2;
+    for entry in catalogue.topics.values_mut().flat_map(|topic| topic.partitions.values_mut()) {
+        entry.marks.recovery_point = log_end;
+        entry.epochs_to = log_end;
+        entry.marks.durable_end = log_end;
+        entry.rest = Some(CleanClose {
+            last_base: last_base_offset,
+            last_size: last_segment_size,
+            bytes: u64::from(last_segment_size),
             oldest: None,
             has_open_transaction: false,
         });
     }
-    Some(known.encode())
+    Some(catalogue.encode())
 }
 
 /// A `partition.metadata` file.
 #[must_use]
 pub fn partition_metadata(bytes: &[u8]) -> Option<String> {
-    parse_metadata(bytes).map(metadata_text)
+    parse_topic_id(bytes).map(format_partition_metadata)
 }

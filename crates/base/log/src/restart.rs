@@ -20,22 +20,22 @@ use env::disk::{DirEntry, OpenMode};
 use parking_lot::MutexGuard;
 use records::Offset;
 
-use crate::catalogue::Marks;
+use crate::catalogue::CheckpointOffsets;
 use crate::epochs::Epochs;
 use crate::error::LogError;
 use crate::files;
-use crate::journal::joined::JournalHandle;
-use crate::log::{Log, Writer};
+use crate::journal::handle::JournalHandle;
+use crate::log::{Log, LogWriter};
 use crate::names;
 use crate::producers::Producers;
 use crate::segment::Segment;
 
 impl Log {
-    /// Removes all records and continues at `start`, which becomes the log start and the log end.
-    /// This is durable when it returns. Leader epochs and producers are forgotten as well.
+    /// Removes all records and continues at `start`, which becomes the log start and the log end, as a follower must if its log ends before the leader's begins. This is durable when it returns. Leader epochs and producers are forgotten as well.
+    #[deprecated = "RN:pub:4215279:restart_at:truncate_fully_and_start_at"]
     pub fn restart_at(&self, start: Offset) -> Result<(), LogError> {
-        let _one_at_a_time = self.syncing.lock();
-        self.check_open()?;
+        let _guard = self.sync_lock.lock();
+        self.ensure_writable()?;
         if start < Offset::ZERO {
             let log_start = self.log_start();
             let log_end = self.log_end();
@@ -43,61 +43,61 @@ impl Log {
         }
         // After this, no sync has to write files for segments that are removed now.
         self.sync_locked()?;
-        self.restart(self.writer.lock(), start)
+        self.truncate_fully_locked(self.writer.lock(), start)
     }
 
-    /// [`Log::restart_at`] for a log that was just synced. The caller holds `syncing`.
-    pub(crate) fn restart(
+    /// Removes all records of a log that was just synced, and continues at the offset `start`. First creates an empty `.restart` file, whose durable name voids the old files, so that the next open can finish the work. That file then becomes the new segment. The caller holds `sync_lock`.
+    pub(crate) fn truncate_fully_locked(
         &self,
-        mut writer: MutexGuard<'_, Writer>,
+        mut writer: MutexGuard<'_, LogWriter>,
         start: Offset,
     ) -> Result<(), LogError> {
         if self.log_end() > Offset::ZERO {
-            // The catalogue may say that the log was closed cleanly. After a crash, others would
-            // then rely on its offsets without opening it.
-            self.persist_marks()?;
+            // The stored state may say that the log was closed cleanly. After a crash, others would then rely on its old offsets without opening it.
+            self.persist_checkpoint_offsets()?;
         }
         let disk = &*self.env.disk;
         let path = self.dir.join(restart_file(start));
         let file = disk.open(&path, OpenMode::Create);
-        let file = file.map_err(|error| LogError::of_write(&path, "create", error));
-        let file = self.fenced_unless_passing(file)?;
-        self.fencing(self.sync_names())?;
+        let file = file.map_err(|error| LogError::from_write(&path, "create", error));
+        let file = self.fence_dir_unless_transient(file)?;
+        self.fence_dir_on_error(self.sync_partition_dir())?;
 
-        let active = Arc::new(Segment::active(path, start, file.clone()));
-        self.segments.store(Arc::new(vec![active.clone()]));
-        self.is_start_decided.store(false, Ordering::Release);
-        self.move_ends(start);
+        let active_segment = Arc::new(Segment::active(path, start, file.clone()));
+        self.segments.store(Arc::new(vec![active_segment.clone()]));
+        self.is_start_explicit.store(false, Ordering::Release);
+        self.reset_offsets(start);
         self.epochs.change(|epochs| *epochs = Epochs::default());
         self.quarantine.store(None);
         self.compaction.cut(start);
-        self.set_indexed(None);
+        self.set_index_checksum(None);
         self.transactions.clear();
         writer.producers = Producers::default();
-        writer.producers.void_verifications();
-        writer.switch_to(active.clone(), file);
+        writer.producers.invalidate_verifications();
+        writer.switch_to(active_segment.clone(), file);
         writer.extra_snapshot = None;
         writer.opened_ms = self.env.clock.wall_ms();
         writer.unsynced.truncate(start);
 
-        let cleared = clear(disk, &self.dir, self.journal.as_ref(), start);
-        if let Err(error) = self.fenced_unless_passing(cleared) {
-            self.closed.store(true, Ordering::Release);
+        let clear_result = remove_old_files(disk, &self.dir, self.journal.as_ref(), start);
+        if let Err(error) = self.fence_dir_unless_transient(clear_result) {
+            // The next open finishes the truncation.
+            self.is_closed.store(true, Ordering::Release);
             return Err(error);
         }
-        let named = self
-            .sync_names()
-            .and_then(|()| active.rename(disk, &active.sibling(names::LOG)))
-            .and_then(|()| self.sync_names());
-        self.fencing(named)
+        let rename_result = self
+            .sync_partition_dir()
+            .and_then(|()| active_segment.rename(disk, &active_segment.sibling(names::LOG)))
+            .and_then(|()| self.sync_partition_dir());
+        self.fence_dir_on_error(rename_result)
     }
 
-    /// Sets the log start and all ends of the log to `to`.
-    fn move_ends(&self, to: Offset) {
+    /// Sets the log start, the recovery point, the durable end and the log end to `new_offset`.
+    fn reset_offsets(&self, new_offset: Offset) {
         let offsets = [&self.log_start, &self.synced_end, &self.durable_end, &self.log_end];
-        let set = |offset: &AtomicI64| offset.store(to.0, Ordering::Release);
+        let set = |offset: &AtomicI64| offset.store(new_offset.0, Ordering::Release);
         // Readers take no lock, and must not find the log start after the log end.
-        if to < self.log_end() {
+        if new_offset < self.log_end() {
             offsets.into_iter().for_each(set);
         } else {
             offsets.into_iter().rev().for_each(set);
@@ -111,13 +111,14 @@ fn restart_file(start: Offset) -> String {
 
 /// Finds the file that an unfinished restart left behind. Returns the offset at which the log
 /// begins now.
-pub(crate) fn find_unfinished(names: &[DirEntry]) -> Option<Offset> {
-    let mut found = names.iter().filter_map(|entry| entry.name.strip_suffix(names::RESTART));
-    found.find_map(names::parse_segment_file).map(|(start, _)| start)
+pub(crate) fn find_unfinished_truncation(entries: &[DirEntry]) -> Option<Offset> {
+    let mut restart_files =
+        entries.iter().filter_map(|entry| entry.name.strip_suffix(names::RESTART));
+    restart_files.find_map(names::parse_segment_file).map(|(start, _)| start)
 }
 
-/// Finishes a restart that was interrupted.
-pub(crate) fn finish(
+/// Finishes a full truncation that a crash interrupted: removes the old files, and renames the empty `.restart` file to be the log's first segment, at the offset `start`.
+pub(crate) fn finish_truncation(
     disk: &dyn Disk,
     dir: &Path,
     journal: Option<&JournalHandle>,
@@ -125,7 +126,7 @@ pub(crate) fn finish(
 ) -> Result<(), LogError> {
     // The name may not be durable yet.
     files::sync_dir(disk, dir)?;
-    clear(disk, dir, journal, start)?;
+    remove_old_files(disk, dir, journal, start)?;
     files::sync_dir(disk, dir)?;
     let path = dir.join(restart_file(start));
     disk.rename(&path, &dir.join(names::segment_file(start, names::LOG)))
@@ -135,27 +136,33 @@ pub(crate) fn finish(
     Ok(())
 }
 
-/// Records the new start in the journal and removes the old files.
-fn clear(
+/// For a full truncation: records the new log start in the write-ahead journal, which voids the partition's earlier entries, and removes all old files except the `.restart` file.
+fn remove_old_files(
     disk: &dyn Disk,
     dir: &Path,
     journal: Option<&JournalHandle>,
     start: Offset,
 ) -> Result<(), LogError> {
-    if let Some(joined) = journal {
-        joined.cut(Marks { log_start: start, recovery_point: start, durable_end: start })?;
+    if let Some(journal_handle) = journal {
+        journal_handle.cut(CheckpointOffsets {
+            log_start: start,
+            recovery_point: start,
+            durable_end: start,
+        })?;
     }
 
     let entries = disk.read_dir(dir).map_err(|error| LogError::io(dir, "list", error))?;
-    let kept = restart_file(start);
-    let is_void = |name: &str| {
+    let restart_name = restart_file(start);
+    let is_obsolete = |name: &str| {
         // Deleted segments are removed when their delay is over.
-        let is_of_segment = names::parse_segment_file(name).is_some();
-        let is_kept = name == kept || name.ends_with(names::DELETED);
-        (is_of_segment && !is_kept) || name == names::QUARANTINE || name == names::EPOCHS
+        let is_segment_file = names::parse_segment_file(name).is_some();
+        let is_retained = name == restart_name || name.ends_with(names::DELETED);
+        (is_segment_file && !is_retained) || name == names::QUARANTINE || name == names::EPOCHS
     };
-    let void = entries.iter().filter(|entry| is_void(&entry.name));
-    void.map(|entry| dir.join(&entry.name)).try_for_each(|path| files::remove(disk, &path))
+    let obsolete_entries = entries.iter().filter(|entry| is_obsolete(&entry.name));
+    obsolete_entries
+        .map(|entry| dir.join(&entry.name))
+        .try_for_each(|path| files::remove(disk, &path))
 }
 
 #[cfg(test)]

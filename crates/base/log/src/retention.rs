@@ -31,7 +31,7 @@ pub struct RetentionReport {
     pub segments_deleted: usize,
     /// The size of these segments in bytes.
     pub bytes_deleted: u64,
-    /// The number of files that were removed from the disk, including those of earlier rounds.
+    /// The number of files that were removed from the disk, including those of segments that earlier calls deleted.
     pub files_removed: usize,
     /// The new log start.
     pub log_start: Offset,
@@ -41,16 +41,15 @@ pub struct RetentionReport {
 ///
 /// Appends go on during retention, so the active segment may have grown past `end` by the time it is deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Deletable {
+struct DeletablePrefix {
     /// The end of the last deletable segment, when it was checked.
-    end: Offset,
+    end_offset: Offset,
     /// The size of the deletable segments.
     bytes: u64,
 }
 
 impl Log {
-    /// Applies retention to everything that is durable, or to the whole log if it is relaxed. A
-    /// replicated partition passes its high watermark to [`Log::apply_retention_up_to`] instead.
+    /// Applies retention to everything that is durable, or to the whole log if it is relaxed (acknowledges without a sync). A replicated partition passes its high watermark to [`Log::apply_retention_up_to`] instead.
     pub fn apply_retention(&self) -> Result<RetentionReport, LogError> {
         let limit = match self.config.load().durability {
             Durability::Fsync => self.durable_end(),
@@ -66,44 +65,46 @@ impl Log {
         self.apply_retention_beside(limit, None)
     }
 
-    /// Like [`Log::apply_retention_up_to`], for a log whose records below `uploaded_end` are in a bucket.
-    /// A tiered log deletes no others.
+    /// Applies retention below the offset `limit`. First rolls the active segment if it is too old, overdue for compaction, or mostly below the log start. Then deletes the oldest segments that exceed the limits on age or size, or end before the log start. A log with tiered storage deletes only records below `uploaded_end`, and without that offset only those below its log start.
+    #[deprecated = "RN:pub:330103:apply_retention_beside:apply_tiered_retention"]
     pub fn apply_retention_beside(
         &self,
         limit: Offset,
         uploaded_end: Option<Offset>,
     ) -> Result<RetentionReport, LogError> {
-        // The first look at a segment's age reads batches. Syncs should not wait for that.
+        // The first look at a segment's age reads batches, and is cached. Do that before taking the lock, so that syncs do not wait for it.
         let _ = self.expired(limit);
-        let _one_at_a_time = self.syncing.lock();
-        self.check_open()?;
+        let _guard = self.sync_lock.lock();
+        self.ensure_writable()?;
         let config = self.config.load();
 
         // Decide this with the same `config` as the deletion below, because the settings can change meanwhile.
         let uploaded_end = uploaded_end.or(config.tiering.map(|_| self.log_start()));
         let limit = uploaded_end.map_or(limit, |end| end.min(limit));
-        let mut report =
-            RetentionReport { files_removed: self.remove_due()?, ..RetentionReport::default() };
+        let mut report = RetentionReport {
+            files_removed: self.remove_expired_files()?,
+            ..RetentionReport::default()
+        };
         {
             let mut writer = self.writer.lock();
             // Measure the age by the records. A log that is closed between two calls never gets old by the time since its opening.
-            let age = writer
-                .first_timestamp
-                .and_then(|it| u64::try_from(self.env.clock.wall_ms().saturating_sub(it.0)).ok());
-            let is_overdue = config.cleanup.compact && age > Some(config.max_compaction_lag_ms);
+            let age_ms = writer.first_timestamp.and_then(|timestamp| {
+                u64::try_from(self.env.clock.wall_ms().saturating_sub(timestamp.0)).ok()
+            });
+            let is_overdue = config.cleanup.compact && age_ms > Some(config.max_compaction_lag_ms);
 
             if writer.active.extent().size > 0
                 && (is_overdue
                     || self.is_active_segment_mostly_trimmed()
-                    || self.is_old(&writer, &config, None))
+                    || self.exceeds_segment_ms(&writer, &config, None))
             {
                 self.roll(&mut writer, self.log_end())?;
                 report.rolled = true;
             }
         }
 
-        if let Some(deletable) = self.deletable(&config, limit)? {
-            self.delete_segments(deletable.end, &config, &mut report)?;
+        if let Some(deletable) = self.find_deletable_prefix(&config, limit)? {
+            self.delete_segments(deletable.end_offset, &config, &mut report)?;
         }
 
         report.log_start = self.log_start();
@@ -111,96 +112,102 @@ impl Log {
     }
 
     /// What [`Log::apply_retention_up_to`] would delete: the offset where that ends, and its size in bytes.
+    #[deprecated = "RN:pub:4865021:expired:preview_retention"]
     pub fn expired(&self, limit: Offset) -> Result<(Offset, u64), LogError> {
-        let deletable = self.deletable(&self.config.load(), limit)?;
-        Ok(deletable.map_or((self.log_start(), 0), |it| (it.end, it.bytes)))
+        let deletable = self.find_deletable_prefix(&self.config.load(), limit)?;
+        Ok(deletable.map_or((self.log_start(), 0), |prefix| (prefix.end_offset, prefix.bytes)))
     }
 
-    /// The offset up to which retention would delete if the log were not tiered. The bucket holds the older records, whose newest
-    /// timestamp is `newest_uploaded`. While those have not expired, nothing after them expires by age.
+    /// The offset up to which retention would delete, below `limit`, if the log were not tiered. Tiered storage holds the older records, whose newest timestamp is `newest_uploaded`. While those have not expired, nothing after them expires by age.
+    #[deprecated = "RN:pub:2534630:expired_in_all_tiers:total_retention_end"]
     pub fn expired_in_all_tiers(
         &self,
         limit: Offset,
         newest_uploaded: Timestamp,
     ) -> Result<Offset, LogError> {
         let mut config = LogConfig { tiering: None, ..LogConfig::clone(&self.config.load()) };
-        let age =
+        let age_ms =
             u64::try_from(self.env.clock.wall_ms().saturating_sub(newest_uploaded.0)).unwrap_or(0);
-        config.retention_ms.take_if(|retention| age <= *retention);
+        config.retention_ms.take_if(|retention_ms| age_ms <= *retention_ms);
 
-        Ok(self.deletable(&config, limit)?.map_or(self.log_start(), |it| it.end))
+        Ok(self
+            .find_deletable_prefix(&config, limit)?
+            .map_or(self.log_start(), |prefix| prefix.end_offset))
     }
 
     /// Whether retention would delete anything. True if that cannot be determined.
-    pub(crate) fn has_deletable(&self) -> bool {
-        let deletable = self.deletable(&self.config.load(), self.durable_end());
+    pub(crate) fn has_retention_work(&self) -> bool {
+        let deletable = self.find_deletable_prefix(&self.config.load(), self.durable_end());
         !matches!(deletable, Ok(None)) || self.is_active_segment_mostly_trimmed()
     }
 
     /// Whether the active segment is large enough to matter, and more than half of its offsets are below the log start. Such a segment
     /// is rolled. Otherwise the newest records would keep it on the disk until it is full.
     fn is_active_segment_mostly_trimmed(&self) -> bool {
-        let start = self.log_start();
-        !self.is_short_of_room()
-            && self.segments.load().last().is_some_and(|active| {
-                let extent = active.extent();
-                extent.size >= TRIMMED_SEGMENT_BYTES_MIN
-                    && start - active.base > extent.next - start
+        let log_start = self.log_start();
+        !self.is_low_on_disk_space()
+            && self.segments.load().last().is_some_and(|active_segment| {
+                let segment_end = active_segment.extent();
+                segment_end.size >= TRIMMED_SEGMENT_BYTES_MIN
+                    && log_start - active_segment.base > segment_end.next - log_start
             })
     }
 
-    /// The segments at the front that can be deleted, if any.
-    fn deletable(&self, config: &LogConfig, limit: Offset) -> Result<Option<Deletable>, LogError> {
+    /// The oldest segments that retention may delete, if any: those that end at or before the offset `limit`, and are below the log start, exceed the size limit or are too old.
+    fn find_deletable_prefix(
+        &self,
+        config: &LogConfig,
+        limit: Offset,
+    ) -> Result<Option<DeletablePrefix>, LogError> {
         let segments = self.segments.load_full();
-        let now = self.env.clock.wall_ms();
+        let now_ms = self.env.clock.wall_ms();
         let log_start = self.log_start();
         let mut remaining_bytes: u64 =
             segments.iter().map(|segment| u64::from(segment.extent().size)).sum();
-        let mut deletable = None::<Deletable>;
+        let mut deletable = None::<DeletablePrefix>;
         let (retention_ms, retention_bytes) = config.local_retention();
 
-        // Do not use `self.warm`. The log would then keep a file and indexes open that nobody
-        // reads.
+        // Do not use the log's own cache. It would then keep a file and indexes open that nobody reads.
         let temporary_cache = Mutex::default();
         for segment in segments.iter() {
-            let extent = segment.extent();
-            if extent.next > limit || extent.size == 0 {
+            let segment_end = segment.extent();
+            if segment_end.next > limit || segment_end.size == 0 {
                 break;
             }
 
-            let size = u64::from(extent.size);
-            let before_start = extent.next <= log_start;
-            let too_much =
+            let size = u64::from(segment_end.size);
+            let is_below_log_start = segment_end.next <= log_start;
+            let exceeds_size =
                 retention_bytes.is_some_and(|bytes| remaining_bytes.saturating_sub(size) >= bytes);
-            let too_old = match retention_ms {
-                Some(retention) if !before_start && !too_much => {
-                    let newest = self.retained_since(segment, config, &temporary_cache)?;
-                    u64::try_from(now.saturating_sub(newest.0)).is_ok_and(|age| age > retention)
+            let is_expired = match retention_ms {
+                Some(age_ms_max) if !is_below_log_start && !exceeds_size => {
+                    let newest = self.retention_timestamp(segment, config, &temporary_cache)?;
+                    u64::try_from(now_ms.saturating_sub(newest.0))
+                        .is_ok_and(|age_ms| age_ms > age_ms_max)
                 }
                 _ => false,
             };
-            if !(before_start || too_much || too_old) {
+            if !(is_below_log_start || exceeds_size || is_expired) {
                 break;
             }
 
             remaining_bytes -= size;
-            let bytes = deletable.map_or(0, |it| it.bytes) + size;
-            deletable = Some(Deletable { end: extent.next, bytes });
+            let bytes = deletable.map_or(0, |prefix| prefix.bytes) + size;
+            deletable = Some(DeletablePrefix { end_offset: segment_end.next, bytes });
         }
         Ok(deletable)
     }
 
-    /// The time from which a segment's age counts: normally its newest timestamp. If that is in the future and the log is tiered, the
-    /// file's modification time is used, because the bucket retains such records and the disk need not.
-    pub(crate) fn retained_since(
+    /// The time from which retention counts a segment's age: normally its newest timestamp. If that is in the future and the log is tiered, the file's modification time is used, because tiered storage retains such records and the local disk need not.
+    pub(crate) fn retention_timestamp(
         &self,
         segment: &Segment,
         config: &LogConfig,
-        warm: &Mutex<SegmentCache>,
+        cache: &Mutex<SegmentCache>,
     ) -> Result<Timestamp, LogError> {
-        let newest = segment.newest(&*self.env.disk, warm)?;
+        let newest = segment.newest(&*self.env.disk, cache)?;
         if config.tiering.is_some() && newest.0 > self.env.clock.wall_ms() {
-            return segment.modified(&*self.env.disk, warm);
+            return segment.modified(&*self.env.disk, cache);
         }
         Ok(newest)
     }
@@ -224,148 +231,159 @@ impl Log {
         // Sync first. Then no indexes or snapshots of deleted segments are still to be written, and
         // the segment that stays is durable before those in front of it are gone.
         self.sync_locked()?;
-        let current = self.segments.load_full();
-        let count = current.partition_point(|segment| segment.extent().next <= end);
-        let count = count.min(current.len().saturating_sub(1));
-        let Some((gone, stay)) = current.split_at_checked(count) else { return Ok(()) };
-        let Some(start) = stay.first().map(|segment| segment.base) else { return Ok(()) };
+        let current_segments = self.segments.load_full();
+        let delete_count = current_segments.partition_point(|segment| segment.extent().next <= end);
+        let delete_count = delete_count.min(current_segments.len().saturating_sub(1));
+        let Some((deleted, retained)) = current_segments.split_at_checked(delete_count) else {
+            return Ok(());
+        };
+        let Some(new_log_start) = retained.first().map(|segment| segment.base) else {
+            return Ok(());
+        };
 
-        if !self.raise_log_start(start)? {
+        let has_raised = self.raise_log_start(new_log_start)?;
+        if !has_raised {
             // The log start did not change, so record the new recovery point separately. Recovery
             // needs it to trust the snapshots that were just synced.
-            self.persist_marks()?;
+            self.persist_checkpoint_offsets()?;
         }
 
-        if let Some(joined) = &self.journal {
-            self.fenced_unless_passing(joined.forget(start))?;
+        if let Some(journal_handle) = &self.journal {
+            // Otherwise a replay of the write-ahead journal would create the deleted segments again.
+            self.fence_dir_unless_transient(journal_handle.forget(new_log_start))?;
         }
 
         {
+            // Under the append lock, because a roll may have added segments since the list was read.
             let writer = self.writer.lock();
-            let stay = self.segments.load().iter().skip(count).cloned().collect();
-            self.segments.store(Arc::new(stay));
+            let retained = self.segments.load().iter().skip(delete_count).cloned().collect();
+            self.segments.store(Arc::new(retained));
             drop(writer);
         }
 
         let mut segments = Vec::new();
-        for segment in gone {
+        for segment in deleted {
             report.segments_deleted += 1;
             report.bytes_deleted += u64::from(segment.extent().size);
-            let paths = self.fencing(segment.rename_deleted(&*self.env.disk))?;
+            let paths = self.fence_dir_on_error(segment.rename_deleted(&*self.env.disk))?;
             segments.push((segment.clone(), paths));
         }
 
-        self.retain_damage(|damage| damage.end > start)?;
-        let due = self.env.clock.monotonic() + Duration::from_millis(config.file_delete_delay_ms);
-        self.doomed.lock().push(DeletedSegments { due, segments });
-        report.files_removed += self.remove_due()?;
+        self.retain_damaged_ranges(|damage| damage.end > new_log_start)?;
+        let delete_at =
+            self.env.clock.monotonic() + Duration::from_millis(config.file_delete_delay_ms);
+        self.pending_deletions.lock().push(DeletedSegments { due: delete_at, segments });
+        report.files_removed += self.remove_expired_files()?;
         Ok(())
     }
 
     /// Removes files whose delay is over. If the disk is short of space, removes them without
     /// delay.
-    pub(crate) fn remove_due(&self) -> Result<usize, LogError> {
+    pub(crate) fn remove_expired_files(&self) -> Result<usize, LogError> {
         let now = self.env.clock.monotonic();
-        self.remove_due_at(if self.is_short_of_room() { Duration::MAX } else { now })
+        self.remove_files_due_at(if self.is_low_on_disk_space() { Duration::MAX } else { now })
     }
 
     /// Removes all files of deleted segments without delay. For a closed log, which has no readers
     /// that could come back for them.
-    pub(crate) fn remove_doomed(&self) -> Result<(), LogError> {
-        self.remove_due_at(Duration::MAX).map(|_| ())
+    pub(crate) fn remove_all_deleted_files(&self) -> Result<(), LogError> {
+        self.remove_files_due_at(Duration::MAX).map(|_| ())
     }
 
-    /// Removes the files of deleted segments whose delay is over at `now`, and returns their number. First shrinks files that nobody
-    /// reads.
-    fn remove_due_at(&self, now: Duration) -> Result<usize, LogError> {
-        let mut doomed = self.doomed.lock();
-        let mut removed = 0;
-        for gone in doomed.extract_if(.., |doomed| doomed.due <= now) {
-            for (segment, paths) in gone.segments {
+    /// Removes the files of deleted segments whose `file.delete.delay.ms` is over at `now`, and returns their number. First truncates files that nobody reads in steps, because freeing a large file at once would stall syncs.
+    fn remove_files_due_at(&self, now: Duration) -> Result<usize, LogError> {
+        let mut pending_deletions = self.pending_deletions.lock();
+        let mut removed_count = 0;
+        for deletion in pending_deletions.extract_if(.., |deleted| deleted.due <= now) {
+            for (segment, paths) in deletion.segments {
                 // A reader that found the segment earlier continues to read its file.
-                let unread = Arc::strong_count(&segment) == 1 && segment.open_file().is_none();
+                let is_unused = Arc::strong_count(&segment) == 1 && segment.open_file().is_none();
                 for path in paths {
-                    if unread {
+                    if is_unused {
                         files::shrink(&self.env, &path);
                     }
                     files::remove(&*self.env.disk, &path)?;
-                    removed += 1;
+                    removed_count += 1;
                 }
             }
         }
-        Ok(removed)
+        Ok(removed_count)
     }
 
-    /// Deletes the records before `to`. Readers no longer see them, and the deletion is durable
-    /// when this returns. The next round of retention frees the space.
-    pub fn advance_log_start(&self, to: Offset) -> Result<(), LogError> {
-        let _one_at_a_time = self.syncing.lock();
-        self.check_open()?;
+    /// Deletes the records before the offset `new_start`, as for DeleteRecords. Readers no longer see them, and the deletion is durable when this returns. The next application of retention frees the space.
+    pub fn advance_log_start(&self, new_start: Offset) -> Result<(), LogError> {
+        let _guard = self.sync_lock.lock();
+        self.ensure_writable()?;
         let log_start = self.log_start();
         let log_end = self.log_end();
-        if to > log_end || to < Offset::ZERO {
-            return Err(LogError::OutOfRange { offset: to, log_start, log_end });
+        if new_start > log_end || new_start < Offset::ZERO {
+            return Err(LogError::OutOfRange { offset: new_start, log_start, log_end });
         }
-        if to == log_start && !self.is_start_decided() {
-            return self.decide_start(to, to);
+        if new_start == log_start && !self.is_start_decided() {
+            // The log start stays, but from now on it counts as set on purpose, so that other replicas may delete what lies below it.
+            return self.mark_start_explicit(new_start, new_start);
         }
-        if to <= log_start {
+        if new_start <= log_start {
             return Ok(());
         }
-        if to > self.durable_end() {
+        if new_start > self.durable_end() {
             // Otherwise a crash could leave a log whose end is before its start.
             self.sync_locked()?;
         }
-        self.raise_log_start(to).map(|_| ())
+        self.raise_log_start(new_start).map(|_| ())
     }
 
-    /// Raises the log start and records it. Returns false if it was not lower before.
-    fn raise_log_start(&self, to: Offset) -> Result<bool, LogError> {
+    /// Raises the log start and records it durably. Returns false if it was not lower before.
+    fn raise_log_start(&self, new_start: Offset) -> Result<bool, LogError> {
         // Set the flag before the log start rises, because others read both without a lock.
-        self.is_start_decided.fetch_or(to > self.log_start(), Ordering::AcqRel);
-        let before = self.log_start.fetch_max(to.0, Ordering::AcqRel);
-        if before >= to.0 {
+        self.is_start_explicit.fetch_or(new_start > self.log_start(), Ordering::AcqRel);
+        let old_start = self.log_start.fetch_max(new_start.0, Ordering::AcqRel);
+        if old_start >= new_start.0 {
             return Ok(false);
         }
 
         assert!(self.log_start() <= self.log_end(), "the log start passed the log end");
-        if let Err(error) = self.persist_marks() {
+        if let Err(error) = self.persist_checkpoint_offsets() {
             if error.is_full() {
                 // The new log start was not recorded. Restore the old one, so that a retry does not
                 // report success.
-                self.log_start.store(before, Ordering::Release);
+                self.log_start.store(old_start, Ordering::Release);
             }
             return Err(error);
         }
 
-        self.epochs.change(|epochs| epochs.truncate_from_start(to));
-        self.decide_start(Offset(before), to).map(|()| true)
+        self.epochs.change(|epochs| epochs.truncate_from_start(new_start));
+        self.mark_start_explicit(Offset(old_start), new_start).map(|()| true)
     }
 
     /// Whether the log start was set on purpose, so that other replicas may delete what lies below it. Up to release 4a70d7a, a
     /// follower applied a retention of its own. Such a log starts at its first segment, and has no `.start` file.
     #[must_use]
+    #[deprecated = "RN:pub:1579612:is_start_decided:is_start_explicit"]
     pub fn is_start_decided(&self) -> bool {
-        self.is_start_decided.load(Ordering::Acquire) || self.log_start() == Offset::ZERO
+        self.is_start_explicit.load(Ordering::Acquire) || self.log_start() == Offset::ZERO
     }
 
-    /// Marks the log start `to` as set on purpose, and records it in the `.start` file, which was named after `before`. A transient
-    /// failure is ignored.
-    fn decide_start(&self, before: Offset, to: Offset) -> Result<(), LogError> {
-        self.is_start_decided.store(true, Ordering::Release);
-        match self.fenced_unless_passing(self.name_start(before, to)) {
+    /// Marks the log start `new_start` as set on purpose, so that other replicas may delete what lies below it. Records it in the name of the `.start` file. A lack of disk space or descriptors is ignored.
+    fn mark_start_explicit(&self, old_start: Offset, new_start: Offset) -> Result<(), LogError> {
+        self.is_start_explicit.store(true, Ordering::Release);
+        match self.fence_dir_unless_transient(self.replace_start_file(old_start, new_start)) {
             // The next open tries again.
-            Err(error) if error.is_passing() => Ok(()),
-            named => named,
+            Err(error) if error.is_transient() => Ok(()),
+            result => result,
         }
     }
 
-    /// Names the `.start` file after the new log start.
-    fn name_start(&self, before: Offset, to: Offset) -> Result<(), LogError> {
+    /// Replaces the empty `.start` file, whose name records the log start, with one for `new_start`. The next sync makes the name durable.
+    fn replace_start_file(&self, old_start: Offset, new_start: Offset) -> Result<(), LogError> {
         let path = |offset| self.dir.join(names::segment_file(offset, names::START));
-        files::write(&*self.env.disk, &path(to), &[])?;
+        files::write(&*self.env.disk, &path(new_start), &[])?;
         self.writer.lock().unsynced.names = true;
-        if before == to { Ok(()) } else { files::remove(&*self.env.disk, &path(before)) }
+        if old_start == new_start {
+            Ok(())
+        } else {
+            files::remove(&*self.env.disk, &path(old_start))
+        }
     }
 }
 

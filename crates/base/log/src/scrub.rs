@@ -8,8 +8,7 @@
 //! On disk: `scrub-checkpoint`, a text file. It is replaced as a whole when a pass begins and ends,
 //! and from time to time during a pass. If it is lost, the next pass starts one interval later.
 //!
-//! Deliberately absent: threads, the pace, the list of logs, and the damage that was found, which
-//! each log records itself.
+//! Deliberately absent: threads, throttling, the list of logs, and the damage that was found, which each log records itself.
 
 use std::collections::BinaryHeap;
 use std::path::PathBuf;
@@ -24,31 +23,31 @@ use crate::log::damage::ScrubReport;
 use crate::log_dir::LogDir;
 use crate::names;
 
-const CHECKPOINT: &str = "scrub-checkpoint";
-const CHECKPOINT_MAX: u64 = 4096;
+const CHECKPOINT_FILE: &str = "scrub-checkpoint";
+const CHECKPOINT_BYTES_MAX: u64 = 4096;
 /// The progress is written to the checkpoint at this interval.
-const WRITTEN_EVERY: Duration = Duration::from_secs(60);
+const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Identifies a log by topic id and partition number.
-type Key = (Uuid, i32);
+type TopicIdPartition = (Uuid, i32);
 
 /// The progress of a pass.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Pass {
+struct ScrubPass {
     began_ms: i64,
     /// The last log that was checked. `None` before the first.
-    after: Option<Key>,
-    is_over: bool,
-    logs: u64,
+    last_checked: Option<TopicIdPartition>,
+    is_finished: bool,
+    log_count: u64,
     bytes: u64,
-    found: u64,
+    damaged_ranges: u64,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct ScrubberState {
     /// The current or last pass.
-    pass: Pass,
-    written: Duration,
+    pass: ScrubPass,
+    saved_at: Duration,
 }
 
 /// Tracks the scrub pass over a log directory.
@@ -56,107 +55,127 @@ struct State {
 pub struct Scrubber {
     env: Env,
     path: PathBuf,
-    state: Mutex<State>,
+    state: Mutex<ScrubberState>,
 }
 
 impl Scrubber {
-    /// Reads the progress of the previous process. In a new log directory, the first pass is due
-    /// after one interval.
+    /// Creates the scheduler of scrub passes, which verify all records of a log directory, and reads the progress of the previous process. Without saved progress, the first pass is due after one interval.
     #[must_use]
     pub fn open(env: &Env, dir: &LogDir) -> Scrubber {
-        let path = dir.path().join(CHECKPOINT);
-        let bytes = env.disk.read(&path, CHECKPOINT_MAX).ok();
-        let known = bytes.and_then(|bytes| decode(&bytes));
-        let none = || Pass { began_ms: env.clock.wall_ms(), is_over: true, ..Pass::default() };
-        let mut state = State { pass: known.unwrap_or_else(none), written: Duration::ZERO };
+        let path = dir.path().join(CHECKPOINT_FILE);
+        let bytes = env.disk.read(&path, CHECKPOINT_BYTES_MAX).ok();
+        let saved_pass = bytes.and_then(|bytes| decode(&bytes));
+        let finished_now = || ScrubPass {
+            began_ms: env.clock.wall_ms(),
+            is_finished: true,
+            ..ScrubPass::default()
+        };
+        let mut state = ScrubberState {
+            pass: saved_pass.unwrap_or_else(finished_now),
+            saved_at: Duration::ZERO,
+        };
         let scrubber = Scrubber { env: env.clone(), path, state: Mutex::default() };
-        if known.is_none() {
+        if saved_pass.is_none() {
+            // Saved at once, so that restarts do not keep postponing the first pass.
             scrubber.save(&mut state);
         }
         Scrubber { state: Mutex::new(state), ..scrubber }
     }
 
-    /// Returns how long to wait until there is something to do, if a pass is due every `interval`.
-    /// If the last pass is over and the next one is due, this starts it and returns zero.
+    /// Returns how long to wait until there is something to verify, if a scrub pass over all logs is due every `interval`. Zero while a pass is in progress. If the last pass is over and the next one is due, this starts it and returns zero.
+    #[deprecated = "RN:pub:7979028:wait:time_until_due"]
     pub fn wait(&self, interval: Duration) -> Duration {
-        let now = self.env.clock.wall_ms();
+        let now_ms = self.env.clock.wall_ms();
         let mut state = self.state.lock();
-        if !state.pass.is_over {
+        if !state.pass.is_finished {
             return Duration::ZERO;
         }
 
         // If the clock was set back, the next pass is due at once. Otherwise it could be delayed
         // forever.
-        let since = u64::try_from(now.saturating_sub(state.pass.began_ms)).ok();
-        let left = since.map(|since| interval.saturating_sub(Duration::from_millis(since)));
-        if let Some(left) = left.filter(|left| !left.is_zero()) {
-            return left;
+        let elapsed_ms = u64::try_from(now_ms.saturating_sub(state.pass.began_ms)).ok();
+        let remaining =
+            elapsed_ms.map(|elapsed_ms| interval.saturating_sub(Duration::from_millis(elapsed_ms)));
+        if let Some(remaining) = remaining.filter(|remaining| !remaining.is_zero()) {
+            return remaining;
         }
 
-        state.pass = Pass { began_ms: now, ..Pass::default() };
+        state.pass = ScrubPass { began_ms: now_ms, ..ScrubPass::default() };
         self.save(&mut state);
         Duration::ZERO
     }
 
-    /// Selects from `all` the next logs that the pass has to check, in the order of their keys, and at most `most` of them.
+    /// Selects from `logs` the next ones that the current scrub pass has to verify: at most `count_max`, in the order of their topic ids and partitions, after the last one that was checked.
     #[must_use]
+    #[deprecated = "RN:pub:2260584:upcoming:next_logs"]
     pub fn upcoming<T>(
         &self,
-        all: impl Iterator<Item = T>,
-        key: impl Fn(&T) -> (Uuid, i32),
-        most: usize,
+        logs: impl Iterator<Item = T>,
+        key_of: impl Fn(&T) -> (Uuid, i32),
+        count_max: usize,
     ) -> Vec<T> {
-        let after = self.state.lock().pass.after;
-        let mut all: Vec<(Key, T)> = all.map(|log| (key(&log), log)).collect();
-        all.retain(|(key, _)| after.is_none_or(|after| *key > after));
-        let mut least = BinaryHeap::new();
-        for (key, _) in &all {
-            least.push(*key);
-            if least.len() > most {
-                least.pop();
+        let last_checked = self.state.lock().pass.last_checked;
+        let mut logs: Vec<(TopicIdPartition, T)> = logs.map(|log| (key_of(&log), log)).collect();
+        logs.retain(|(key, _)| last_checked.is_none_or(|last_checked| *key > last_checked));
+        // A max-heap of the lowest keys, so that only the selected logs have to be sorted.
+        let mut lowest_keys = BinaryHeap::new();
+        for (key, _) in &logs {
+            lowest_keys.push(*key);
+            if lowest_keys.len() > count_max {
+                lowest_keys.pop();
             }
         }
 
-        if let Some(last) = least.peek() {
-            all.retain(|(key, _)| key <= last);
+        if let Some(highest_selected) = lowest_keys.peek() {
+            logs.retain(|(key, _)| key <= highest_selected);
         }
 
-        all.sort_by_key(|(key, _)| *key);
-        all.into_iter().map(|(_, log)| log).collect()
+        logs.sort_by_key(|(key, _)| *key);
+        logs.into_iter().map(|(_, log)| log).collect()
     }
 
-    /// Records that a log was checked.
-    pub fn passed(&self, topic_id: Uuid, partition: i32, done: ScrubReport) {
+    /// Records that the scrub pass has verified a log, and saves the progress from time to time.
+    #[deprecated = "RN:pub:5349676:passed:record_checked"]
+    pub fn passed(&self, topic_id: Uuid, partition: i32, report: ScrubReport) {
         let now = self.env.clock.monotonic();
         let mut state = self.state.lock();
-        let written = state.written;
+        let saved_at = state.saved_at;
         let pass = &mut state.pass;
-        pass.after = Some((topic_id, partition));
-        pass.logs += u64::from(done.segments > 0);
-        pass.bytes += done.bytes;
-        pass.found += done.found;
-        if now.saturating_sub(written) >= WRITTEN_EVERY {
+        pass.last_checked = Some((topic_id, partition));
+        pass.log_count += u64::from(report.segments > 0);
+        pass.bytes += report.bytes;
+        pass.damaged_ranges += report.found;
+        if now.saturating_sub(saved_at) >= SAVE_INTERVAL {
             self.save(&mut state);
         }
     }
 
-    /// Ends the pass, after all logs were checked.
+    /// Ends the scrub pass after all logs were verified, logs its totals, and saves that it is over.
+    #[deprecated = "RN:pub:983068:end:finish_pass"]
     pub fn end(&self) {
         let mut state = self.state.lock();
-        state.pass.is_over = true;
-        let Pass { began_ms, logs, bytes, found, .. } = state.pass;
+        state.pass.is_finished = true;
+        let ScrubPass { began_ms, log_count, bytes, damaged_ranges, .. } = state.pass;
         let seconds = self.env.clock.wall_ms().saturating_sub(began_ms) / 1000;
-        tracing::info!(partitions = logs, bytes, damaged = found, seconds, "checked all records");
+        tracing::info!(
+            partitions = log_count,
+            bytes,
+            damaged = damaged_ranges,
+            seconds,
+            "checked all records"
+        );
         self.save(&mut state);
     }
 
     /// Saves the progress for the next process.
+    #[deprecated = "RN:pub:9742830:keep:save_progress"]
     pub fn keep(&self) {
         self.save(&mut self.state.lock());
     }
 
-    fn save(&self, state: &mut State) {
-        state.written = self.env.clock.monotonic();
+    /// Writes the progress of the scrub pass to its checkpoint file. A failure is only logged, because it just causes repeated work after a restart.
+    fn save(&self, state: &mut ScrubberState) {
+        state.saved_at = self.env.clock.monotonic();
         let text = encode(&state.pass);
         if let Err(error) = files::replace(&*self.env.disk, &self.path, text.as_bytes()) {
             tracing::warn!(
@@ -167,18 +186,19 @@ impl Scrubber {
     }
 }
 
-fn encode(pass: &Pass) -> String {
-    let Pass { began_ms, after, is_over, logs, bytes, found } = pass;
-    let place = match after {
-        _ if *is_over => "over".to_owned(),
+/// Formats the progress of a scrub pass in four lines: the version 0, its start time, how far it has come, and its totals.
+fn encode(pass: &ScrubPass) -> String {
+    let ScrubPass { began_ms, last_checked, is_finished, log_count, bytes, damaged_ranges } = pass;
+    let stage = match last_checked {
+        _ if *is_finished => "over".to_owned(),
         None => "begun".to_owned(),
-        Some((id, number)) => format!("after {} {number}", names::id_text(*id)),
+        Some((topic_id, partition)) => format!("after {} {partition}", names::id_text(*topic_id)),
     };
-    format!("0\n{began_ms}\n{place}\n{logs} {bytes} {found}\n")
+    format!("0\n{began_ms}\n{stage}\n{log_count} {bytes} {damaged_ranges}\n")
 }
 
 /// Parses the saved progress of a scrub pass. `None` if it is malformed, or its first line is not the format version 0.
-fn decode(bytes: &[u8]) -> Option<Pass> {
+fn decode(bytes: &[u8]) -> Option<ScrubPass> {
     let mut lines = std::str::from_utf8(bytes).ok()?.strip_suffix('\n')?.split('\n');
     if lines.next()? != "0" {
         return None;
@@ -186,21 +206,28 @@ fn decode(bytes: &[u8]) -> Option<Pass> {
 
     let began_ms = lines.next()?.parse().ok()?;
     let stage = lines.next()?;
-    let after = match stage.strip_prefix("after ") {
+    let last_checked = match stage.strip_prefix("after ") {
         Some(key) => {
-            let (id, number) = key.split_once(' ')?;
-            Some((names::parse_id(id)?, number.parse().ok()?))
+            let (topic_id, partition) = key.split_once(' ')?;
+            Some((names::parse_id(topic_id)?, partition.parse().ok()?))
         }
         None if stage == "over" || stage == "begun" => None,
         None => return None,
     };
 
     let mut counts = lines.next()?.split(' ').map(str::parse);
-    let mut count = || counts.next()?.ok();
-    let logs = count()?;
-    let bytes = count()?;
-    let found = count()?;
-    Some(Pass { began_ms, after, is_over: stage == "over", logs, bytes, found })
+    let mut next_count = || counts.next()?.ok();
+    let log_count = next_count()?;
+    let bytes = next_count()?;
+    let damaged_ranges = next_count()?;
+    Some(ScrubPass {
+        began_ms,
+        last_checked,
+        is_finished: stage == "over",
+        log_count,
+        bytes,
+        damaged_ranges,
+    })
 }
 
 #[cfg(test)]
@@ -211,7 +238,7 @@ mod tests {
 
     const WEEK: Duration = Duration::from_secs(7 * 86_400);
 
-    fn key(number: i32) -> Key {
+    fn key(number: i32) -> TopicIdPartition {
         (Uuid::from_u128(u128::from(number.unsigned_abs() % 3)), number)
     }
 
@@ -248,7 +275,7 @@ mod tests {
             }
         }
 
-        let mut expected: Vec<Key> = (0..50).map(key).collect();
+        let mut expected: Vec<TopicIdPartition> = (0..50).map(key).collect();
         expected.sort_unstable();
         assert_eq!(visited, expected);
 
@@ -265,9 +292,15 @@ mod tests {
     #[test]
     fn the_checkpoint_round_trips_and_invalid_ones_are_refused() {
         let began_ms = 1_767_225_600_000;
-        let begun = Pass { began_ms, ..Pass::default() };
-        let after = Pass { after: Some(key(7)), logs: 3, bytes: 99, found: 1, ..begun };
-        for pass in [begun, after, Pass { is_over: true, after: None, ..after }] {
+        let begun = ScrubPass { began_ms, ..ScrubPass::default() };
+        let after = ScrubPass {
+            last_checked: Some(key(7)),
+            log_count: 3,
+            bytes: 99,
+            damaged_ranges: 1,
+            ..begun
+        };
+        for pass in [begun, after, ScrubPass { is_finished: true, last_checked: None, ..after }] {
             assert_eq!(decode(encode(&pass).as_bytes()), Some(pass));
         }
         for bad in ["", "1\n5\nover\n0 0 0\n", "0\n5\nafter\n0 0 0\n", "0\n5\nover\n0 0\n"] {

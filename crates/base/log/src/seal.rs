@@ -13,54 +13,57 @@ use crate::error::LogError;
 use crate::log::Log;
 
 /// Sealing a smaller active segment is not worth a compaction,
-const SEALED_BYTES_MIN: u64 = if cfg!(test) { 2000 } else { 1 << 20 };
+const EARLY_ROLL_BYTES_MIN: u64 = if cfg!(test) { 2000 } else { 1 << 20 };
 /// unless the disk is short of space.
-const SEALED_BYTES_MIN_WHEN_SHORT: u64 = SEALED_BYTES_MIN / 16;
+const LOW_SPACE_ROLL_BYTES_MIN: u64 = EARLY_ROLL_BYTES_MIN / 16;
 
 /// If the disk is short of space, a log is compacted when more than this fraction of it is dirty, even if its topic has a higher limit.
-const DIRTY_RATIO_MAX_WHEN_SHORT: f64 = 0.5;
+const LOW_SPACE_DIRTY_RATIO_MAX: f64 = 0.5;
 
 impl Log {
     /// Whether only the reserve is left on the disk.
-    pub(crate) fn is_short_of_room(&self) -> bool {
-        self.room.as_ref().is_some_and(|room| room.is_full())
+    pub(crate) fn is_low_on_disk_space(&self) -> bool {
+        self.free_space.as_ref().is_some_and(|free_space| free_space.is_full())
     }
 
-    /// The fraction of dirty bytes above which the log is compacted.
+    /// The fraction of dirty bytes above which the log is compacted: `min.cleanable.dirty.ratio`, capped while the disk is nearly full.
     pub(crate) fn dirty_ratio_min(&self) -> f64 {
         let configured = self.config.load().min_cleanable_dirty_ratio;
-        if self.is_short_of_room() {
-            configured.min(DIRTY_RATIO_MAX_WHEN_SHORT)
+        if self.is_low_on_disk_space() {
+            configured.min(LOW_SPACE_DIRTY_RATIO_MAX)
         } else {
             configured
         }
     }
 
-    /// Seals the active segment whatever its size, unless it is empty or an earlier segment cannot be compacted yet.
-    pub(crate) fn seal_if_cleanable(&self, plan: &Cleanable) -> Result<(), LogError> {
+    /// Rolls the active segment whatever its size, so that it can be compacted. Does nothing if it is empty, or if an earlier segment cannot be compacted yet.
+    pub(crate) fn roll_if_cleanable(&self, cleanable: &Cleanable) -> Result<(), LogError> {
         let mut writer = self.writer.lock();
-        self.check_open()?;
-        if writer.active.extent().size > 0 && plan.first_uncleanable >= writer.active.base {
+        self.ensure_writable()?;
+        if writer.active.extent().size > 0 && cleanable.first_uncleanable >= writer.active.base {
             self.roll(&mut writer, self.log_end())?;
         }
         Ok(())
     }
 
-    /// Seals the active segment if that makes the log due for compaction. `plan` says what can be
-    /// compacted now. Returns whether the segment was sealed.
-    pub(crate) fn seal_if_dirty(&self, plan: &Cleanable) -> Result<bool, LogError> {
-        let bytes_min =
-            if self.is_short_of_room() { SEALED_BYTES_MIN_WHEN_SHORT } else { SEALED_BYTES_MIN };
+    /// Rolls the active segment if that makes the log due for compaction, which only works on sealed segments. `cleanable` says what can be compacted now. Returns whether the segment was rolled.
+    pub(crate) fn roll_if_dirty(&self, cleanable: &Cleanable) -> Result<bool, LogError> {
+        let bytes_min = if self.is_low_on_disk_space() {
+            LOW_SPACE_ROLL_BYTES_MIN
+        } else {
+            EARLY_ROLL_BYTES_MIN
+        };
         let ratio_min = self.dirty_ratio_min();
         let mut writer = self.writer.lock();
-        self.check_open()?;
+        self.ensure_writable()?;
 
         let active_bytes = u64::from(writer.active.extent().size);
-        let sealed = Cleanable { dirty_bytes: plan.dirty_bytes + active_bytes, ..*plan };
+        let after_roll =
+            Cleanable { dirty_bytes: cleanable.dirty_bytes + active_bytes, ..*cleanable };
         // If a sealed segment cannot be compacted yet, for example because of an open transaction,
         // nothing after it can be either. Another sealed segment would not help.
-        let is_held_up = plan.first_uncleanable < writer.active.base;
-        if active_bytes < bytes_min || is_held_up || !sealed.is_due(ratio_min) {
+        let is_blocked = cleanable.first_uncleanable < writer.active.base;
+        if active_bytes < bytes_min || is_blocked || !after_roll.is_due(ratio_min) {
             return Ok(false);
         }
 

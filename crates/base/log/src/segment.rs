@@ -1,13 +1,11 @@
 //! One segment: a file of batches that starts at a base offset, and its sparse indexes.
 //!
-//! Only the holder of the log's append lock writes. Readers see what [`Segment::publish`] made
-//! visible: `size` and `next` change together, under a lock that is held for a few instructions and
-//! never across I/O. Everything before `size` is whole batches.
+//! Only the holder of the log's append lock writes. Readers see what [`Segment::publish`] made visible: `size` and `next_offset` change together, under a lock that is held for a few instructions and never across I/O. Everything before `size` is whole batches.
 //!
 //! The active segment keeps its indexes in memory and its file open. A sealed segment loads both on
 //! demand and keeps them only while somebody uses them. (The log holds on to those of the sealed
 //! segment that was read last.) Index files are written after a segment is sealed. If they are
-//! missing or torn, they are rebuilt from the records. [`times`] checks what the time index says.
+//! missing or torn, they are rebuilt from the records. [`dump_time_index`] checks what the time index says.
 
 pub(crate) mod times;
 
@@ -20,13 +18,13 @@ use env::{Disk, File};
 use parking_lot::{Mutex, RwLock};
 use records::{BatchHeader, Offset, Timestamp};
 
-use crate::damage::Hole;
+use crate::damage::DamagedRegion;
 use crate::error::LogError;
 use crate::fresh::{Freshness, WatchedFile};
-use crate::index::{Index, OffsetEntry, relative};
+use crate::index::{OffsetEntry, SegmentIndex, to_relative_offset};
 use crate::names;
-use crate::transactions::aborted::{Aborted, Entry};
-use crate::walk::{BatchWalk, HeaderWalk, Holes, WalkError, to_usize};
+use crate::transactions::aborted::{TxnIndex, TxnIndexEntry};
+use crate::walk::{BatchWalk, DamagedRegions, HeaderWalk, WalkError, to_usize};
 
 /// The greatest timestamp of a segment and the last offset of the batch that holds it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,11 +37,13 @@ pub(crate) struct MaxTimestamp {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BatchSummary {
     pub size: u32,
+    #[deprecated = "RN:pub:6180042:last:last_offset"]
     pub last: Offset,
     pub max_timestamp: Timestamp,
 }
 
 impl BatchSummary {
+    #[deprecated = "RN:pub:8865379:of:from_header"]
     pub fn of(header: &BatchHeader) -> BatchSummary {
         BatchSummary {
             size: u32::try_from(header.size_in_bytes()).unwrap_or(u32::MAX),
@@ -59,36 +59,37 @@ impl BatchSummary {
 
 /// Where the indexes of a segment are held.
 #[derive(Debug)]
-enum IndexResidence {
+enum IndexLocation {
     /// The index of the active segment, which grows with it.
-    Active(Index),
+    Active(SegmentIndex),
     /// The index of a sealed segment. It is in the index files, and in memory while somebody uses
     /// it.
-    Sealed(Weak<Index>),
+    Sealed(Weak<SegmentIndex>),
 }
 
 #[derive(Debug)]
-struct State {
+struct SegmentState {
     size: u32,
-    next: Offset,
-    bytes_since_entry: u32,
+    next_offset: Offset,
+    bytes_since_index_entry: u32,
     /// The greatest timestamp. `None` means not known yet, `Some(None)` means that no record has
     /// one.
-    max: Option<Option<MaxTimestamp>>,
-    index: IndexResidence,
+    max_timestamp: Option<Option<MaxTimestamp>>,
+    index: IndexLocation,
     /// Damaged parts of the file, which are skipped.
-    holes: Holes,
+    damaged_regions: DamagedRegions,
 }
 
-/// The part of the file that readers may use. All batches before `size` have offsets below `next`.
+/// The end of the part of a segment that readers may use. All batches before `size` have offsets below `next_offset`.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Extent {
+pub(crate) struct SegmentEnd {
     pub size: u32,
+    #[deprecated = "RN:pub:770826:next:next_offset"]
     pub next: Offset,
 }
 
 #[derive(Debug)]
-enum Handle {
+enum FileHandle {
     Open(Arc<dyn File>),
     OnDemand(Weak<dyn File>),
 }
@@ -97,13 +98,14 @@ enum Handle {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SegmentCache {
     file: Option<Arc<dyn File>>,
-    _index: Option<Arc<Index>>,
-    aborted: Vec<Arc<Vec<Entry>>>,
+    _index: Option<Arc<SegmentIndex>>,
+    aborted: Vec<Arc<Vec<TxnIndexEntry>>>,
 }
 
 impl SegmentCache {
     /// Keeps the lists of aborted transactions that were used last.
-    pub fn keep_aborted(&mut self, lists: Vec<Arc<Vec<Entry>>>) {
+    #[deprecated = "RN:pub:1701412:keep_aborted:retain_aborted_lists"]
+    pub fn keep_aborted(&mut self, lists: Vec<Arc<Vec<TxnIndexEntry>>>) {
         self.aborted = lists;
     }
 }
@@ -111,13 +113,15 @@ impl SegmentCache {
 /// One segment.
 #[derive(Debug)]
 pub(crate) struct Segment {
+    #[deprecated = "RN:pub:1911260:base:base_offset"]
     pub base: Offset,
     /// The path of the `.log` file. It changes when the segment is renamed.
     path: Mutex<PathBuf>,
-    handle: Mutex<Handle>,
-    state: RwLock<State>,
+    handle: Mutex<FileHandle>,
+    state: RwLock<SegmentState>,
     /// The aborted transactions whose markers are here.
-    pub aborted: Aborted,
+    #[deprecated = "RN:pub:1033983:aborted:txn_index"]
+    pub aborted: TxnIndex,
     /// The end of the file that readers may get without verification.
     pub freshness: Arc<Freshness>,
 }
@@ -166,106 +170,121 @@ fn no_file() -> Weak<dyn File> {
 
 impl Segment {
     /// Creates an empty segment for appending.
-    pub fn active(path: PathBuf, base: Offset, file: Arc<dyn File>) -> Segment {
+    #[deprecated = "RN:pub:4939747:active:new_active"]
+    pub fn active(path: PathBuf, base_offset: Offset, file: Arc<dyn File>) -> Segment {
         Segment {
-            base,
+            base: base_offset,
             path: Mutex::new(path),
-            handle: Mutex::new(Handle::Open(file)),
-            state: RwLock::new(State {
+            handle: Mutex::new(FileHandle::Open(file)),
+            state: RwLock::new(SegmentState {
                 size: 0,
-                next: base,
-                bytes_since_entry: 0,
-                max: Some(None),
-                index: IndexResidence::Active(Index::default()),
-                holes: None,
+                next_offset: base_offset,
+                bytes_since_index_entry: 0,
+                max_timestamp: Some(None),
+                index: IndexLocation::Active(SegmentIndex::default()),
+                damaged_regions: None,
             }),
-            aborted: Aborted::default(),
+            aborted: TxnIndex::default(),
             freshness: Arc::default(),
         }
     }
 
     /// Creates a sealed segment that is known to be complete and durable. Its file is not opened
     /// until somebody reads it.
-    pub fn sealed(path: PathBuf, base: Offset, extent: Extent) -> Segment {
+    #[deprecated = "RN:pub:8221451:sealed:new_sealed"]
+    pub fn sealed(path: PathBuf, base_offset: Offset, segment_end: SegmentEnd) -> Segment {
         Segment {
-            base,
+            base: base_offset,
             path: Mutex::new(path),
-            handle: Mutex::new(Handle::OnDemand(no_file())),
-            state: RwLock::new(State {
-                size: extent.size,
-                next: extent.next,
-                bytes_since_entry: 0,
-                max: None,
-                index: IndexResidence::Sealed(Weak::new()),
-                holes: None,
+            handle: Mutex::new(FileHandle::OnDemand(no_file())),
+            state: RwLock::new(SegmentState {
+                size: segment_end.size,
+                next_offset: segment_end.next,
+                bytes_since_index_entry: 0,
+                // Unknown until somebody reads the time index.
+                max_timestamp: None,
+                index: IndexLocation::Sealed(Weak::new()),
+                damaged_regions: None,
             }),
-            aborted: Aborted::default(),
+            aborted: TxnIndex::default(),
             freshness: Arc::default(),
         }
     }
 
     /// Creates a sealed segment that compaction wrote. Its index stays in memory while the caller
     /// keeps it.
-    pub fn compacted(path: PathBuf, base: Offset, extent: Extent, index: &Arc<Index>) -> Segment {
-        let segment = Segment::sealed(path, base, extent);
-        segment.state.write().index = IndexResidence::Sealed(Arc::downgrade(index));
+    #[deprecated = "RN:pub:7949221:compacted:new_compacted"]
+    pub fn compacted(
+        path: PathBuf,
+        base_offset: Offset,
+        segment_end: SegmentEnd,
+        index: &Arc<SegmentIndex>,
+    ) -> Segment {
+        let segment = Segment::sealed(path, base_offset, segment_end);
+        segment.state.write().index = IndexLocation::Sealed(Arc::downgrade(index));
         segment
     }
 
-    /// Continues from indexes that were read from disk. `index` covers the batches before `size`.
-    pub fn resume(&self, index: Index, size: u32, next: Offset) {
+    /// Sets the segment's state from indexes that were read from disk, so that their batches need not be read again. `index` covers the batches before the position `size`, and `next_offset` follows those.
+    #[deprecated = "RN:pub:4531405:resume:restore_from_index"]
+    pub fn resume(&self, index: SegmentIndex, size: u32, next_offset: Offset) {
         let mut state = self.state.write();
-        state.max = Some(index.times.last().map(|entry| MaxTimestamp {
+        state.max_timestamp = Some(index.times.last().map(|entry| MaxTimestamp {
             timestamp: entry.timestamp,
             offset: self.base.plus(i64::from(entry.relative)),
         }));
         state.size = size;
-        state.next = next;
-        state.bytes_since_entry = 0;
-        state.index = IndexResidence::Active(index);
+        state.next_offset = next_offset;
+        state.bytes_since_index_entry = 0;
+        state.index = IndexLocation::Active(index);
     }
 
-    /// Sets the damaged parts of the file.
-    pub fn set_holes(&self, holes: Option<Vec<Hole>>) {
-        if holes.is_some() {
+    /// Sets the damaged parts of the file, which reads skip. Damage also ends the exemption of recently written bytes from verification.
+    #[deprecated = "RN:pub:4026161:set_holes:set_damaged_regions"]
+    pub fn set_holes(&self, damaged_regions: Option<Vec<DamagedRegion>>) {
+        if damaged_regions.is_some() {
             // The damage shows that the file differs from what this process wrote.
             self.freshness.revoke();
         }
-        self.state.write().holes = holes.map(Arc::new);
+        self.state.write().damaged_regions = damaged_regions.map(Arc::new);
     }
 
     /// Whether a part of the file is damaged.
+    #[deprecated = "RN:pub:5450705:has_holes:has_damage"]
     pub fn has_holes(&self) -> bool {
-        self.state.read().holes.is_some()
+        self.state.read().damaged_regions.is_some()
     }
 
-    /// If the next part of the file is damaged, moves the end of the segment past it.
+    /// While a segment is being rebuilt from its file: if a known damaged region begins at its current end, moves the end position and offset past that region.
+    #[deprecated = "RN:pub:8747076:skip_hole:skip_damaged_region"]
     pub fn skip_hole(&self) {
         let mut state = self.state.write();
-        let Some(holes) = state.holes.clone() else { return };
-        for hole in holes.iter() {
-            let is_here = hole.position <= state.size
-                && (state.size < hole.end_position || state.size == hole.position);
-            if is_here {
-                state.size = hole.end_position;
-                state.next = state.next.max(hole.end);
+        let Some(damaged_regions) = state.damaged_regions.clone() else { return };
+        for region in damaged_regions.iter() {
+            let is_at_end = region.position <= state.size
+                && (state.size < region.end_position || state.size == region.position);
+            if is_at_end {
+                state.size = region.end_position;
+                state.next_offset = state.next_offset.max(region.end);
             }
         }
     }
 
     /// Whether the segment ends with a damaged part, so that nothing can be appended.
+    #[deprecated = "RN:pub:1104573:ends_in_hole:ends_in_damage"]
     pub fn ends_in_hole(&self) -> bool {
         let state = self.state.read();
-        let last = state.holes.as_ref().and_then(|holes| holes.last());
-        last.is_some_and(|last| last.end_position == state.size && last.end == state.next)
+        let last =
+            state.damaged_regions.as_ref().and_then(|damaged_regions| damaged_regions.last());
+        last.is_some_and(|last| last.end_position == state.size && last.end == state.next_offset)
     }
 
     /// The batch headers in a part of the segment, without damaged parts.
     pub fn headers<'a>(&self, file: &'a dyn File, from: u32, limit: u32) -> HeaderWalk<'a> {
-        HeaderWalk::new(file, from, limit).over(self.state.read().holes.clone())
+        HeaderWalk::new(file, from, limit).over(self.state.read().damaged_regions.clone())
     }
 
-    /// Like [`Segment::headers`], but starts at an index entry if that points to a valid batch.
+    /// Iterates over the batch headers between the positions `from` and `limit`, without damaged parts. Starts at the index entry `hint` instead, if that points to a valid batch.
     pub fn headers_hinted<'a>(
         &self,
         file: &'a dyn File,
@@ -273,40 +292,44 @@ impl Segment {
         from: u32,
         limit: u32,
     ) -> HeaderWalk<'a> {
-        HeaderWalk::hinted(file, self.base, hint, from, limit).over(self.state.read().holes.clone())
+        HeaderWalk::hinted(file, self.base, hint, from, limit)
+            .over(self.state.read().damaged_regions.clone())
     }
 
     /// The batches in a part of the segment, without damaged parts.
     pub fn batches<'a>(&self, file: &'a dyn File, from: u32, limit: u32) -> BatchWalk<'a> {
-        BatchWalk::new(file, from, limit).over(self.state.read().holes.clone())
+        BatchWalk::new(file, from, limit).over(self.state.read().damaged_regions.clone())
     }
 
-    pub fn extent(&self) -> Extent {
+    #[deprecated = "RN:pub:2170503:extent:end"]
+    pub fn extent(&self) -> SegmentEnd {
         let state = self.state.read();
-        Extent { size: state.size, next: state.next }
+        SegmentEnd { size: state.size, next: state.next_offset }
     }
 
     pub fn path(&self) -> PathBuf {
         self.path.lock().clone()
     }
 
-    /// The path of a file of this segment.
-    pub fn sibling(&self, kind: &str) -> PathBuf {
-        self.path.lock().with_file_name(names::segment_file(self.base, kind))
+    /// The path of this segment's file with the given extension.
+    #[deprecated = "RN:pub:9644573:sibling:path_with_extension"]
+    pub fn sibling(&self, extension: &str) -> PathBuf {
+        self.path.lock().with_file_name(names::segment_file(self.base, extension))
     }
 
     /// Updates the path after the partition directory was renamed.
+    #[deprecated = "RN:pub:5739630:note_moved_to:update_dir_path"]
     pub fn note_moved_to(&self, dir: &Path) {
         let mut path = self.path.lock();
-        let moved = path.file_name().map(|name| dir.join(name));
-        *path = moved.unwrap_or_default();
+        let new_path = path.file_name().map(|name| dir.join(name));
+        *path = new_path.unwrap_or_default();
     }
 
-    /// The open file. Opens the file of a sealed segment if necessary, and `warm` keeps it open.
+    /// Returns the segment's open file. Opens the file of a sealed segment if necessary, and `cache` keeps it open in place of the previous one.
     pub fn file(
         &self,
         disk: &dyn Disk,
-        warm: &Mutex<SegmentCache>,
+        cache: &Mutex<SegmentCache>,
     ) -> Result<Arc<dyn File>, LogError> {
         if let Some(file) = self.file_if_open() {
             return Ok(file);
@@ -321,19 +344,20 @@ impl Segment {
 
         let file =
             disk.open(&path, OpenMode::Read).map_err(|error| LogError::io(&path, "open", error))?;
-        *self.handle.lock() = Handle::OnDemand(Arc::downgrade(&file));
-        let before = warm.lock().file.replace(file.clone());
-        drop(before);
-        Ok(self.watched(file))
+        *self.handle.lock() = FileHandle::OnDemand(Arc::downgrade(&file));
+        let evicted_file = cache.lock().file.replace(file.clone());
+        // The previous file is closed only after the cache's lock is released.
+        drop(evicted_file);
+        Ok(self.watch_cache_misses(file))
     }
 
     /// Like [`Segment::file`], but does not open the file.
     pub fn file_if_open(&self) -> Option<Arc<dyn File>> {
-        self.open_file().map(|file| self.watched(file))
+        self.open_file().map(|file| self.watch_cache_misses(file))
     }
 
     /// Makes sure that nobody who reads `file` loads fresh pages from the disk unnoticed.
-    fn watched(&self, file: Arc<dyn File>) -> Arc<dyn File> {
+    fn watch_cache_misses(&self, file: Arc<dyn File>) -> Arc<dyn File> {
         match self.freshness.start() {
             Some(_) => Arc::new(WatchedFile { file, freshness: self.freshness.clone() }),
             None => file,
@@ -341,41 +365,43 @@ impl Segment {
     }
 
     /// The handle of the file, if it is open. Readers use [`Segment::file_if_open`].
+    #[deprecated = "RN:pub:1395420:open_file:raw_file_if_open"]
     pub fn open_file(&self) -> Option<Arc<dyn File>> {
         match &*self.handle.lock() {
-            Handle::Open(file) => Some(file.clone()),
-            Handle::OnDemand(file) => file.upgrade(),
+            FileHandle::Open(file) => Some(file.clone()),
+            FileHandle::OnDemand(file) => file.upgrade(),
         }
     }
 
-    /// Makes batches visible that are already in the file. Only the writer calls this.
-    pub fn publish(&self, batches: &[BatchSummary], interval: u32) {
+    /// Makes batches that are already in the file visible to readers. Updates the segment's end and maximum timestamp, and adds an index entry after every `index_interval_bytes`. Only the writer calls this.
+    pub fn publish(&self, batches: &[BatchSummary], index_interval_bytes: u32) {
         let mut guard = self.state.write();
         let state = &mut *guard;
         for batch in batches {
-            let at = relative(self.base, batch.last);
-            let known = state.max.flatten();
-            let mut max = known;
+            let relative_offset = to_relative_offset(self.base, batch.last);
+            let previous_max = state.max_timestamp.flatten();
+            let mut max = previous_max;
             if batch.max_timestamp.is_some()
-                && known.is_none_or(|max| batch.max_timestamp > max.timestamp)
+                && previous_max.is_none_or(|max| batch.max_timestamp > max.timestamp)
             {
                 max = Some(MaxTimestamp { timestamp: batch.max_timestamp, offset: batch.last });
             }
 
-            state.max = Some(max);
-            if let IndexResidence::Active(index) = &mut state.index
-                && state.bytes_since_entry > interval
+            state.max_timestamp = Some(max);
+            if let IndexLocation::Active(index) = &mut state.index
+                && state.bytes_since_index_entry > index_interval_bytes
             {
-                index.push_offset(at, state.size);
+                index.push_offset(relative_offset, state.size);
                 if let Some(max) = max {
-                    index.push_time(max.timestamp, relative(self.base, max.offset));
+                    index.push_time(max.timestamp, to_relative_offset(self.base, max.offset));
                 }
-                state.bytes_since_entry = 0;
+                state.bytes_since_index_entry = 0;
             }
 
             state.size += batch.size;
-            state.bytes_since_entry = state.bytes_since_entry.saturating_add(batch.size);
-            state.next = batch.last.next();
+            state.bytes_since_index_entry =
+                state.bytes_since_index_entry.saturating_add(batch.size);
+            state.next_offset = batch.last.next();
         }
     }
 
@@ -384,75 +410,75 @@ impl Segment {
         self.state.write().size = position;
     }
 
-    /// Whether another entry could make an index file larger than `bytes`.
-    pub fn index_is_full(&self, bytes: u32) -> bool {
+    /// Whether another entry could make an index file larger than `bytes_max`. The time index needs one spare entry for when the segment is sealed.
+    pub fn index_is_full(&self, bytes_max: u32) -> bool {
         let state = self.state.read();
-        let IndexResidence::Active(index) = &state.index else { return true };
-        let bytes = to_usize(bytes);
-        index.offsets.len() >= bytes / crate::index::OFFSET_ENTRY_LEN
-            || index.times.len() + 1 >= bytes / crate::index::TIME_ENTRY_LEN
+        let IndexLocation::Active(index) = &state.index else { return true };
+        let bytes_max = to_usize(bytes_max);
+        index.offsets.len() >= bytes_max / crate::index::OFFSET_ENTRY_LEN
+            || index.times.len() + 1 >= bytes_max / crate::index::TIME_ENTRY_LEN
     }
 
-    /// Seals the segment. Adds the last timestamp to the time index and returns the indexes for
-    /// writing. From now on, the file stays open only while somebody uses it.
-    pub fn seal(&self) -> Arc<Index> {
+    /// Seals the segment, which takes no more appends. Adds the maximum timestamp to the time index and returns the indexes for writing. From now on, the file and the indexes stay in memory only while somebody uses them.
+    pub fn seal(&self) -> Arc<SegmentIndex> {
         let index = Arc::new(self.finished_index());
         let mut state = self.state.write();
-        state.index = IndexResidence::Sealed(Arc::downgrade(&index));
+        state.index = IndexLocation::Sealed(Arc::downgrade(&index));
         drop(state);
         let mut handle = self.handle.lock();
-        if let Handle::Open(file) = &*handle {
+        if let FileHandle::Open(file) = &*handle {
             let file = Arc::downgrade(file);
-            *handle = Handle::OnDemand(file);
+            *handle = FileHandle::OnDemand(file);
         }
         index
     }
 
-    /// The indexes as they would be written now.
-    pub fn finished_index(&self) -> Index {
+    /// A copy of the indexes as they would be written now, with the maximum timestamp as the last entry of the time index. Empty for a sealed segment whose indexes are not in memory.
+    #[deprecated = "RN:pub:5371147:finished_index:index_snapshot"]
+    pub fn finished_index(&self) -> SegmentIndex {
         let state = self.state.read();
         match &state.index {
-            IndexResidence::Active(index) => {
+            IndexLocation::Active(index) => {
                 let mut index = index.clone();
-                if let Some(max) = state.max.flatten() {
-                    index.push_time(max.timestamp, relative(self.base, max.offset));
+                if let Some(max) = state.max_timestamp.flatten() {
+                    index.push_time(max.timestamp, to_relative_offset(self.base, max.offset));
                 }
                 index
             }
-            IndexResidence::Sealed(index) => {
-                index.upgrade().map(|index| Index::clone(&index)).unwrap_or_default()
+            IndexLocation::Sealed(index) => {
+                index.upgrade().map(|index| SegmentIndex::clone(&index)).unwrap_or_default()
             }
         }
     }
 
     /// Marks all files of the segment as deleted by renaming them.
     pub fn rename_deleted(&self, disk: &dyn Disk) -> Result<Vec<PathBuf>, LogError> {
-        let kinds =
+        let extensions =
             [names::LOG, names::INDEX, names::TIME_INDEX, names::TXN_INDEX, names::SNAPSHOT];
-        self.rename_with_suffix(disk, &kinds, names::DELETED)
+        self.rename_with_suffix(disk, &extensions, names::DELETED)
     }
 
-    /// Appends `ending` to the names of the given files of the segment. `.log` must come first.
+    /// Appends `suffix` to the names of the segment's files with these `extensions`, and returns the new paths. Skips index and snapshot files that do not exist. `.log` must come first.
     pub fn rename_with_suffix(
         &self,
         disk: &dyn Disk,
-        kinds: &[&str],
-        ending: &str,
+        extensions: &[&str],
+        suffix: &str,
     ) -> Result<Vec<PathBuf>, LogError> {
         let mut renamed = Vec::new();
         let mut path = self.path.lock();
-        for &kind in kinds {
-            let from = path.with_file_name(names::segment_file(self.base, kind));
-            if kind != names::LOG && !disk.exists(&from) {
+        for &extension in extensions {
+            let from = path.with_file_name(names::segment_file(self.base, extension));
+            if extension != names::LOG && !disk.exists(&from) {
                 continue;
             }
-            let to = PathBuf::from(format!("{}{ending}", from.display()));
+            let to = PathBuf::from(format!("{}{suffix}", from.display()));
             disk.rename(&from, &to).map_err(|error| LogError::io(&from, "rename", error))?;
             renamed.push(to);
         }
 
-        if let Some(log) = renamed.first() {
-            path.clone_from(log);
+        if let Some(log_path) = renamed.first() {
+            path.clone_from(log_path);
         }
         Ok(renamed)
     }
@@ -465,50 +491,51 @@ impl Segment {
         Ok(())
     }
 
-    /// Runs `look` on the indexes. Loads or rebuilds them if they are not in memory.
+    /// Runs `inspect` on the segment's indexes. If they are not in memory, loads them or rebuilds them from the batches, and keeps them in `cache` in place of the previous ones.
     pub fn with_index<T>(
         &self,
         disk: &dyn Disk,
-        warm: &Mutex<SegmentCache>,
-        look: impl FnOnce(&Index) -> T,
+        cache: &Mutex<SegmentCache>,
+        inspect: impl FnOnce(&SegmentIndex) -> T,
     ) -> Result<T, LogError> {
-        let look = match self.with_loaded_index(look) {
-            Ok(seen) => return Ok(seen),
-            Err(look) => look,
+        let inspect = match self.with_loaded_index(inspect) {
+            Ok(result) => return Ok(result),
+            Err(inspect) => inspect,
         };
-        let file = self.file(disk, warm)?;
+        let file = self.file(disk, cache)?;
         let index = Arc::new(match self.load_index(disk) {
             Some(index) => index,
             None => self.build_index(&*file)?,
         });
-        self.state.write().index = IndexResidence::Sealed(Arc::downgrade(&index));
+        self.state.write().index = IndexLocation::Sealed(Arc::downgrade(&index));
 
-        let mut warm = warm.lock();
-        let aborted = std::mem::take(&mut warm.aborted);
-        let now = SegmentCache { file: Some(file), _index: Some(index.clone()), aborted };
-        let before = std::mem::replace(&mut *warm, now);
-        drop(warm);
-        drop(before);
-        Ok(look(&index))
+        let mut cache = cache.lock();
+        let aborted = std::mem::take(&mut cache.aborted);
+        let new_entry = SegmentCache { file: Some(file), _index: Some(index.clone()), aborted };
+        let evicted = std::mem::replace(&mut *cache, new_entry);
+        // The evicted file is closed only after the lock is released.
+        drop(cache);
+        drop(evicted);
+        Ok(inspect(&index))
     }
 
-    /// Runs `look` on the indexes if they are in memory. Otherwise returns `look` unused, as the error.
-    pub fn with_loaded_index<T, F: FnOnce(&Index) -> T>(&self, look: F) -> Result<T, F> {
-        let known = {
+    /// Runs `inspect` on the indexes if they are in memory. Otherwise returns `inspect` unused, as the error.
+    pub fn with_loaded_index<T, F: FnOnce(&SegmentIndex) -> T>(&self, inspect: F) -> Result<T, F> {
+        let loaded_index = {
             let state = self.state.read();
             match &state.index {
-                IndexResidence::Active(index) => return Ok(look(index)),
-                IndexResidence::Sealed(index) => index.upgrade(),
+                IndexLocation::Active(index) => return Ok(inspect(index)),
+                IndexLocation::Sealed(index) => index.upgrade(),
             }
         };
-        match known {
-            Some(index) => Ok(look(&index)),
-            None => Err(look),
+        match loaded_index {
+            Some(index) => Ok(inspect(&index)),
+            None => Err(inspect),
         }
     }
 
-    /// Turns the error of a walk over the file into a [`LogError`]. A walk that must not wait does
-    /// not take the path lock, which is held while the file is opened.
+    /// Converts the error of reading the segment's batches at `offset` into a [`LogError`]. A file that ends too early counts as damage. A read that must not wait does not take the path lock, which is held while the file is opened.
+    #[deprecated = "RN:pub:8090512:fault:to_log_error"]
     pub fn fault(&self, error: WalkError, offset: Offset) -> LogError {
         if error.would_block() {
             return LogError::NotInMemory;
@@ -526,64 +553,77 @@ impl Segment {
     }
 
     /// Reads the index files. Returns `None` if they are missing or invalid.
-    pub fn load_index(&self, disk: &dyn Disk) -> Option<Index> {
-        let extent = self.extent();
-        let index = read_index(disk, &self.path(), self.base, extent.size)?;
-        let last = index.offsets.last().map(|entry| entry.relative);
-        let inside = last.is_none_or(|last| self.base.plus(i64::from(last)) < extent.next);
-        inside.then_some(index)
+    pub fn load_index(&self, disk: &dyn Disk) -> Option<SegmentIndex> {
+        let segment_end = self.extent();
+        let index = read_index(disk, &self.path(), self.base, segment_end.size)?;
+        let last_relative = index.offsets.last().map(|entry| entry.relative);
+        let is_inside_segment = last_relative.is_none_or(|last_relative| {
+            self.base.plus(i64::from(last_relative)) < segment_end.next
+        });
+        is_inside_segment.then_some(index)
     }
 
-    /// Rebuilds the indexes from the batch headers in the file.
-    fn build_index(&self, file: &dyn File) -> Result<Index, LogError> {
-        let extent = self.extent();
+    /// Rebuilds the indexes from the batch headers in the file, by replaying them into a scratch segment.
+    fn build_index(&self, file: &dyn File) -> Result<SegmentIndex, LogError> {
+        let segment_end = self.extent();
         let path = self.path();
-        let built = Segment::active(path.clone(), self.base, Arc::new(NoFile));
-        let mut walk = self.headers(file, 0, extent.size);
+        let scratch = Segment::active(path.clone(), self.base, Arc::new(NoFile));
+        let mut walk = self.headers(file, 0, segment_end.size);
         while let Some((position, header)) =
-            walk.next().map_err(|error| error.in_file(&path, built.extent().next))?
+            walk.next().map_err(|error| error.in_file(&path, scratch.extent().next))?
         {
-            built.set_position(position);
-            built.publish(&[BatchSummary::of(&header)], BUILT_INTERVAL);
+            // The walk skips damaged parts, so the position may jump.
+            scratch.set_position(position);
+            scratch.publish(&[BatchSummary::of(&header)], REBUILT_INDEX_INTERVAL_BYTES);
         }
-        Ok(built.finished_index())
+        Ok(scratch.finished_index())
     }
 }
 
 /// Whether a record's timestamp is valid.
-pub(crate) fn is_time(timestamp: Timestamp) -> bool {
+pub(crate) fn is_valid_timestamp(timestamp: Timestamp) -> bool {
     timestamp.0 >= 0
 }
 
 /// Bytes between the entries of an index that is rebuilt from the records.
-const BUILT_INTERVAL: u32 = 4096;
+const REBUILT_INDEX_INTERVAL_BYTES: u32 = 4096;
 
 /// The maximum size of an index file, which is the upper bound of the setting.
-const INDEX_FILE_MAX: u64 = 1 << 31;
+const INDEX_FILE_BYTES_MAX: u64 = 1 << 31;
 
 /// Reads the index files beside a `.log` file.
-pub(crate) fn read_index(disk: &dyn Disk, log: &Path, base: Offset, size: u32) -> Option<Index> {
-    let (offsets, times) = read_index_files(disk, log, base)?;
-    Index::decode(&offsets, &times, size)
+pub(crate) fn read_index(
+    disk: &dyn Disk,
+    log_path: &Path,
+    base_offset: Offset,
+    size: u32,
+) -> Option<SegmentIndex> {
+    let (offsets, times) = read_index_files(disk, log_path, base_offset)?;
+    SegmentIndex::decode(&offsets, &times, size)
 }
 
-/// Reads the content of the index files beside a `.log` file.
+/// Reads the contents of the `.index` and `.timeindex` files beside a `.log` file. `None` if one of them cannot be read.
 pub(crate) fn read_index_files(
     disk: &dyn Disk,
-    log: &Path,
-    base: Offset,
+    log_path: &Path,
+    base_offset: Offset,
 ) -> Option<(Vec<u8>, Vec<u8>)> {
-    let read =
-        |kind| disk.read(&log.with_file_name(names::segment_file(base, kind)), INDEX_FILE_MAX).ok();
+    let read = |extension| {
+        disk.read(
+            &log_path.with_file_name(names::segment_file(base_offset, extension)),
+            INDEX_FILE_BYTES_MAX,
+        )
+        .ok()
+    };
     Some((read(names::INDEX)?, read(names::TIME_INDEX)?))
 }
 
 /// The timestamp of the first batch of a segment, if it has a valid one.
-pub(crate) fn first_timestamp(
+pub(crate) fn read_first_timestamp(
     file: &dyn File,
-    active: &Segment,
+    segment: &Segment,
 ) -> Result<Option<Timestamp>, LogError> {
-    let mut walk = active.headers(file, 0, active.extent().size);
-    let first = walk.next().map_err(|error| error.in_file(&active.path(), active.base))?;
-    Ok(first.map(|(_, header)| header.max_timestamp).filter(|time| is_time(*time)))
+    let mut walk = segment.headers(file, 0, segment.extent().size);
+    let first_batch = walk.next().map_err(|error| error.in_file(&segment.path(), segment.base))?;
+    Ok(first_batch.map(|(_, header)| header.max_timestamp).filter(|time| is_valid_timestamp(*time)))
 }

@@ -9,10 +9,13 @@ use crate::region::Region;
 
 /// Whole batches, in regions.
 #[derive(Clone, Debug)]
+#[deprecated = "RN:pub:1717334:Slice:LogSlice"]
 pub struct Slice {
     /// The offset of the first record in the slice, or the requested offset if the slice is empty.
+    #[deprecated = "RN:pub:4502927:start:start_offset"]
     pub start: Offset,
     /// The offset from which to continue reading.
+    #[deprecated = "RN:pub:6437562:next:next_offset"]
     pub next: Offset,
     /// The locations of the batches, in order.
     pub regions: Vec<Region>,
@@ -23,8 +26,8 @@ pub struct Slice {
 impl Slice {
     /// An empty slice, after which reading continues at the same offset.
     #[must_use]
-    pub fn empty(at: Offset) -> Slice {
-        Slice { start: at, next: at, regions: Vec::new(), disk_bytes: 0 }
+    pub fn empty(offset: Offset) -> Slice {
+        Slice { start: offset, next: offset, regions: Vec::new(), disk_bytes: 0 }
     }
 
     /// The size of all regions in bytes.
@@ -41,8 +44,8 @@ impl Slice {
 
     /// Reads the batches into memory.
     pub fn load(&self) -> io::Result<Bytes> {
-        if let [only] = self.regions.as_slice() {
-            return only.load();
+        if let [only_region] = self.regions.as_slice() {
+            return only_region.load();
         }
 
         let mut bytes = Vec::with_capacity(self.len());
@@ -55,8 +58,10 @@ impl Slice {
 
 /// Whether a read may wait for the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:2141133:Wait:DiskWait"]
 pub enum Wait {
     /// The read may wait.
+    #[deprecated = "RN:pub:7765141:ForDisk:Allowed"]
     ForDisk,
     /// The read must not wait and fails with [`LogError::NotInMemory`](crate::LogError::NotInMemory) instead.
     Never,

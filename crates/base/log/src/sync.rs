@@ -25,31 +25,33 @@ use env::thread::Thread;
 use parking_lot::Mutex;
 use thiserror::Error;
 
-use self::background::{Background, WriteBackTracker};
-use self::commits::Commits;
-use self::queue::Queue;
+use self::background::{BackgroundWorker, WriteBackTracker};
+use self::commits::CommitQueue;
+use self::queue::SegmentSyncQueue;
 use crate::append::AppendInfo;
 use crate::error::LogError;
-use crate::journal::COMMITS_AT_ONCE;
+use crate::journal::COMMITS_IN_FLIGHT_MAX;
 use crate::log::Log;
 use crate::log_dir::LogDir;
 
 /// How many segments are synced at the same time, each by its own thread. A disk completes more
 /// syncs per second if it gets many at a time.
-const SYNCS_AT_ONCE: usize = 16;
+const SYNC_THREADS_MAX: usize = 16;
 
-/// Passes results to the threads that should tell the listeners.
+/// Passes results to the threads that should notify the listeners.
+#[deprecated = "RN:pub:3256544:Notifier:SyncNotifier"]
 pub trait Notifier: Send + Sync + std::fmt::Debug {
     /// Arranges for [`SyncResults::tell`] to be called soon, in the order of these calls.
     fn notify(&self, results: SyncResults);
 }
 
-/// Logs that became durable further, or failed to, and whose listeners were not told yet.
+/// Logs that became durable further, or failed to, and whose listeners were not notified yet.
 #[derive(Debug)]
 pub struct SyncResults(Vec<(Arc<Log>, Result<(), LogError>)>);
 
 impl SyncResults {
-    /// Tells the listeners.
+    /// Notifies each log's listener of its durable end, or of the error of its sync. A log that was closed meanwhile needs no notification.
+    #[deprecated = "RN:pub:6880701:tell:notify_listeners"]
     pub fn tell(self) {
         for (log, result) in self.0 {
             let listener = log.listener.lock().as_ref().and_then(Weak::upgrade);
@@ -66,33 +68,33 @@ impl SyncResults {
 
 /// The state that the threads of the syncer share.
 #[derive(Debug)]
-struct Shared {
+struct SyncerShared {
     dir: Arc<LogDir>,
     notifier: Box<dyn Notifier>,
     /// Logs whose appends become durable with the next commit of the journal.
-    commits: Commits,
-    piece: Mutex<WriteBackTracker>,
+    commit_queue: CommitQueue,
+    write_back_tracker: Mutex<WriteBackTracker>,
     /// Logs whose segments must be synced.
-    syncs: Queue,
+    segment_sync_queue: SegmentSyncQueue,
     /// Additional threads that sync segments. One is started when more logs wait than threads are
     /// idle.
     extra_threads: Mutex<Vec<Thread>>,
-    background: Background,
+    background: BackgroundWorker,
     /// Logs whose sync has to wait for disk space or a file descriptor. The key is the log's
     /// address, so that each is listed once.
-    starved: Mutex<BTreeMap<usize, StarvedSync>>,
+    blocked_syncs: Mutex<BTreeMap<usize, BlockedSync>>,
 }
 
 /// A log whose sync lacks a resource.
 #[derive(Debug)]
-struct StarvedSync {
+struct BlockedSync {
     log: Arc<Log>,
     /// True if the sync lacks disk space, false if it lacks a file descriptor.
     lacks_space: bool,
 }
 
 /// What a thread of the syncer runs until it is stopped.
-type Work = Box<dyn FnOnce(&Arc<Shared>) + Send>;
+type ThreadBody = Box<dyn FnOnce(&Arc<SyncerShared>) + Send>;
 
 /// A thread could not be started, and without it nothing would become durable.
 #[derive(Debug, Error)]
@@ -101,6 +103,7 @@ type Work = Box<dyn FnOnce(&Arc<Shared>) + Send>;
      the limit on threads of this user or container (ulimit -u, TasksMax, pids.max), or give the \
      system more memory"
 )]
+#[deprecated = "RN:pub:9175351:ThreadError:SpawnThreadError"]
 pub struct ThreadError {
     /// The thread's name.
     pub name: String,
@@ -111,48 +114,47 @@ pub struct ThreadError {
 /// Makes appends durable.
 #[derive(Debug)]
 pub struct Syncer {
-    shared: Arc<Shared>,
+    shared: Arc<SyncerShared>,
     threads: Mutex<Vec<Thread>>,
 }
 
 impl Syncer {
-    /// Starts the committer, the first thread that syncs segments, and the background thread. If
-    /// one of them cannot be started, returns an error, because appends would wait for it forever.
+    /// Starts the threads that make a log directory's appends durable: one commits the write-ahead journal, one syncs segments, and one makes checkpoints. If one of them cannot be started, returns an error, because appends would wait for it forever.
     pub fn start(
         dir: Arc<LogDir>,
         notifier: impl Notifier + 'static,
     ) -> Result<Syncer, ThreadError> {
         let supervisor = dir.env().supervisor.clone();
-        Syncer::start_with(dir, notifier, |name, work| supervisor.spawn_thread(name, work))
+        Syncer::start_with(dir, notifier, |name, body| supervisor.spawn_thread(name, body))
     }
 
-    /// Starts the threads for commits, checkpoints and segment syncs. `spawn` starts one thread with a given name.
+    /// Starts the threads for commits of the write-ahead journal, checkpoints and segment syncs. `spawn` starts one thread with a given name.
     fn start_with(
         dir: Arc<LogDir>,
         notifier: impl Notifier + 'static,
         mut spawn: impl FnMut(String, Box<dyn FnOnce() + Send>) -> io::Result<Thread>,
     ) -> Result<Syncer, ThreadError> {
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(SyncerShared {
             dir,
             notifier: Box::new(notifier),
-            commits: Commits::default(),
-            piece: Mutex::default(),
-            syncs: Queue::default(),
+            commit_queue: CommitQueue::default(),
+            write_back_tracker: Mutex::default(),
+            segment_sync_queue: SegmentSyncQueue::default(),
             extra_threads: Mutex::default(),
-            background: Background::default(),
-            starved: Mutex::default(),
+            background: BackgroundWorker::default(),
+            blocked_syncs: Mutex::default(),
         });
 
         // If a thread cannot be started, dropping this ends the others.
         let syncer = Syncer { shared, threads: Mutex::default() };
-        let committing: Work = Box::new(|shared| shared.run_committers());
-        let background: Work = Box::new(|shared| shared.background.run(&shared.dir));
-        let syncing: Work = Box::new(|shared| shared.run_segment_syncs());
-        for (name, work) in
-            [("commit", committing), ("checkpoint", background), ("sync-0", syncing)]
+        let commit_loop: ThreadBody = Box::new(|shared| shared.run_committers());
+        let background_loop: ThreadBody = Box::new(|shared| shared.background.run(&shared.dir));
+        let sync_loop: ThreadBody = Box::new(|shared| shared.run_segment_syncs());
+        for (name, body) in
+            [("commit", commit_loop), ("checkpoint", background_loop), ("sync-0", sync_loop)]
         {
             let shared = syncer.shared.clone();
-            let thread = spawn(name.to_owned(), Box::new(move || work(&shared)))
+            let thread = spawn(name.to_owned(), Box::new(move || body(&shared)))
                 .map_err(|source| ThreadError { name: name.to_owned(), source })?;
             syncer.threads.lock().push(thread);
         }
@@ -160,34 +162,39 @@ impl Syncer {
     }
 
     /// Queues a log after an append, unless it is already queued.
+    #[deprecated = "RN:pub:8811315:appended:on_append"]
     pub fn appended(&self, log: &Arc<Log>, info: &AppendInfo) {
-        if self.enqueue(log, info) {
+        let needs_wake = self.enqueue(log, info);
+        if needs_wake {
             self.wake();
         }
     }
 
-    /// Like [`Syncer::appended`], for several appends that should share a commit. Returns whether [`Syncer::wake`] has to follow.
+    /// Queues a log after an append: for the next commit of the write-ahead journal or, if the append bypassed that, for a sync of its segment. Does not wake the committing thread, so that several appends can share a commit. Returns whether [`Syncer::wake`] has to follow.
     pub fn enqueue(&self, log: &Arc<Log>, info: &AppendInfo) -> bool {
-        if log.queued.swap(true, Ordering::AcqRel) {
+        let was_queued = log.is_queued_for_sync.swap(true, Ordering::AcqRel);
+        if was_queued {
             return false;
         }
         if info.is_journaled {
-            self.shared.commits.push(log.clone());
+            self.shared.commit_queue.push(log.clone());
         } else {
-            self.shared.sync_segments_of(log.clone());
+            self.shared.queue_segment_sync(log.clone());
         }
         info.is_journaled
     }
 
     /// Begins a commit for the queued logs.
     pub fn wake(&self) {
-        self.shared.commits.wake();
+        self.shared.commit_queue.wake();
     }
 
     /// Queues a log that has something to sync, unless it is already queued.
+    #[deprecated = "RN:pub:6584804:request:request_sync"]
     pub fn request(&self, log: &Arc<Log>) {
-        if !log.queued.swap(true, Ordering::AcqRel) {
-            self.shared.commits.push(log.clone());
+        let was_queued = log.is_queued_for_sync.swap(true, Ordering::AcqRel);
+        if !was_queued {
+            self.shared.commit_queue.push(log.clone());
         }
         self.wake();
     }
@@ -195,30 +202,30 @@ impl Syncer {
     /// Queues the logs again whose sync lacked a file descriptor, or disk space that is now
     /// available. If the log directory has failed since, queues all of them, which is how those who
     /// wait learn about the failure. To be called about once a second.
+    #[deprecated = "RN:pub:3423550:retry_starved:retry_blocked_syncs"]
     pub fn retry_starved(&self) {
         let dir = &self.shared.dir;
-        let full = dir.is_full() && dir.fenced().is_none();
-        let starved = std::mem::take(&mut *self.shared.starved.lock());
-        let mut starved = Vec::from_iter(starved.into_values());
+        let is_still_full = dir.is_full() && dir.fenced().is_none();
+        let by_address = std::mem::take(&mut *self.shared.blocked_syncs.lock());
+        let mut blocked_syncs = Vec::from_iter(by_address.into_values());
         // The keys are addresses, whose order no simulation could repeat.
-        starved.sort_by(|one, other| one.log.dir().cmp(other.log.dir()));
+        blocked_syncs.sort_by(|one, other| one.log.dir().cmp(other.log.dir()));
 
-        for starved in starved {
-            if full && starved.lacks_space {
-                self.shared.keep_starved(starved);
+        for blocked in blocked_syncs {
+            if is_still_full && blocked.lacks_space {
+                self.shared.remember_blocked_sync(blocked);
             } else {
-                self.request(&starved.log);
+                self.request(&blocked.log);
             }
         }
     }
 
     /// Makes everything durable that is queued, and ends the threads.
     pub fn stop(&self) {
-        self.shared.commits.stop();
+        self.shared.commit_queue.stop();
         self.shared.background.stop();
 
-        // The committer starts the extra threads, so it is joined first. A thread that an append starts after
-        // this point ends by itself.
+        // The thread that commits the journal starts the extra threads, so it is joined first. A thread that an append starts after this point ends by itself.
         for threads in [&self.threads, &self.shared.extra_threads] {
             loop {
                 let thread = threads.lock().pop();
@@ -236,105 +243,109 @@ impl Drop for Syncer {
 }
 
 /// Ends the syncing threads when the committer ends, also by a panic.
-struct StopSyncs<'a>(&'a Shared);
+struct StopSyncsOnDrop<'a>(&'a SyncerShared);
 
-impl Drop for StopSyncs<'_> {
+impl Drop for StopSyncsOnDrop<'_> {
     fn drop(&mut self) {
-        self.0.syncs.stop();
+        self.0.segment_sync_queue.stop();
     }
 }
 
-impl Shared {
-    /// Runs the first committer. It starts the others when the disk turns out to be slow, and joins them at the end.
-    fn run_committers(self: &Arc<Shared>) {
-        let _stop_syncs = StopSyncs(self);
-        let mut others = None;
-        self.run_committer(|| _ = others.get_or_insert_with(|| self.start_committers()));
-        for thread in others.unwrap_or_default() {
+impl SyncerShared {
+    /// Runs the first thread that commits the write-ahead journal. It starts more such threads once the disk turns out to be slow, so that commits overlap, and joins them at the end.
+    fn run_committers(self: &Arc<SyncerShared>) {
+        let _stop_syncs = StopSyncsOnDrop(self);
+        let mut extra_committers = None;
+        self.run_committer(|| _ = extra_committers.get_or_insert_with(|| self.start_committers()));
+        for thread in extra_committers.unwrap_or_default() {
             thread.join();
         }
     }
 
-    /// Starts the other committers. If a thread cannot be started, fewer commits overlap.
-    fn start_committers(self: &Arc<Shared>) -> Vec<Thread> {
-        let start = |number| {
+    /// Starts the additional threads that commit the write-ahead journal, so that commits overlap on a slow disk. If a thread cannot be started, fewer do.
+    fn start_committers(self: &Arc<SyncerShared>) -> Vec<Thread> {
+        let spawn = |index| {
             let shared = self.clone();
-            let work = move || shared.run_committer(|| {});
-            self.dir.env().supervisor.spawn_thread(format!("commit-{number}"), work).ok()
+            let body = move || shared.run_committer(|| {});
+            self.dir.env().supervisor.spawn_thread(format!("commit-{index}"), body).ok()
         };
-        (1..COMMITS_AT_ONCE).filter_map(start).collect()
+        (1..COMMITS_IN_FLIGHT_MAX).filter_map(spawn).collect()
     }
 
-    /// Commits until the syncer stops. Calls `on_slow_disk` after each commit that was slow enough for commits to overlap.
-    fn run_committer(self: &Arc<Shared>, mut on_slow_disk: impl FnMut()) {
-        while let Some(logs) = self.commits.begin(&*self.dir.env().clock) {
-            self.commit(logs);
-            if self.commits.end(self.dir.commit_time()) {
+    /// Commits the write-ahead journal for the queued logs until the syncer stops. Calls `on_slow_disk` after each commit that was slow enough for commits to overlap.
+    fn run_committer(self: &Arc<SyncerShared>, mut on_slow_disk: impl FnMut()) {
+        while let Some(logs) = self.commit_queue.begin(&*self.dir.env().clock) {
+            self.commit_logs(logs);
+            let is_slow = self.commit_queue.end(self.dir.commit_time());
+            if is_slow {
                 on_slow_disk();
             }
         }
     }
 
-    /// Commits the journal once for `logs`, and passes on the results. Queues the logs that also need a sync of their segments.
-    fn commit(self: &Arc<Shared>, logs: Vec<Arc<Log>>) {
+    /// Group commit: commits the write-ahead journal once for all `logs`, raises their durable ends, and notifies their listeners. Queues the logs that also need a sync of their segments, and schedules background work.
+    fn commit_logs(self: &Arc<SyncerShared>, logs: Vec<Arc<Log>>) {
         // Cleared before the commit begins, so that a later append queues its log again.
         for log in &logs {
-            log.queued.store(false, Ordering::Release);
+            log.is_queued_for_sync.store(false, Ordering::Release);
         }
 
-        let committed = self.dir.commit();
-        // Nothing is lost if the journal has no room, or no descriptor for its next file. The
-        // segments are synced instead.
-        let is_passing = committed.as_ref().is_err_and(LogError::is_passing);
-        let failure = if is_passing { None } else { committed.as_ref().err() };
+        let commit_result = self.dir.commit_journal();
+        // Nothing is lost if the journal has no disk space, or no descriptor for its next file. The segments are synced instead.
+        let is_transient = commit_result.as_ref().is_err_and(LogError::is_transient);
+        let failure = if is_transient { None } else { commit_result.as_ref().err() };
 
-        let mut piece = self.piece.lock();
+        let mut tracker = self.write_back_tracker.lock();
         let mut results = Vec::with_capacity(logs.len());
         for log in logs {
             if failure.is_none() {
-                let is_unjournaled = log.take_committed();
+                let has_unjournaled = log.advance_durable_end();
                 let needs_sync =
-                    is_unjournaled || (is_passing && log.log_end() > log.durable_end());
-                if needs_sync && !log.queued.swap(true, Ordering::AcqRel) {
-                    self.sync_segments_of(log.clone());
+                    has_unjournaled || (is_transient && log.log_end() > log.durable_end());
+                if needs_sync {
+                    let was_queued = log.is_queued_for_sync.swap(true, Ordering::AcqRel);
+                    if !was_queued {
+                        self.queue_segment_sync(log.clone());
+                    }
                 }
             }
 
-            piece.add(&log);
+            tracker.add(&log);
             results.push((log, failure.map_or(Ok(()), |error| Err(error.clone()))));
         }
 
         self.notifier.notify(SyncResults(results));
-        self.background.note_commit(&self.dir, &mut piece);
+        self.background.note_commit(&self.dir, &mut tracker);
     }
 
-    /// Syncs the segments of queued logs until the syncer stops.
+    /// Syncs the segments of queued logs, whose appends have bypassed the write-ahead journal, until the syncer stops. A sync that lacks disk space or a file descriptor is kept for a retry, and its listener learns nothing yet.
     fn run_segment_syncs(&self) {
-        while let Some(log) = self.syncs.next() {
-            log.queued.store(false, Ordering::Release);
+        while let Some(log) = self.segment_sync_queue.next() {
+            log.is_queued_for_sync.store(false, Ordering::Release);
             match log.sync_unjournaled() {
-                Err(error) if error.is_passing() => {
+                Err(error) if error.is_transient() => {
                     let lacks_space = error.is_full();
-                    self.keep_starved(StarvedSync { log, lacks_space });
+                    self.remember_blocked_sync(BlockedSync { log, lacks_space });
                 }
-                synced => self.notifier.notify(SyncResults(vec![(log, synced.map(|_| ()))])),
+                result => self.notifier.notify(SyncResults(vec![(log, result.map(|_| ()))])),
             }
         }
     }
 
     /// Queues a log for the threads that sync segments.
-    fn sync_segments_of(self: &Arc<Shared>, log: Arc<Log>) {
-        if self.syncs.push(log) {
+    fn queue_segment_sync(self: &Arc<SyncerShared>, log: Arc<Log>) {
+        let lacks_threads = self.segment_sync_queue.push(log);
+        if lacks_threads {
             self.add_sync_thread();
         }
     }
 
     /// Starts another thread that syncs segments, unless there are enough. If that fails, the
     /// existing threads do the work.
-    fn add_sync_thread(self: &Arc<Shared>) {
+    fn add_sync_thread(self: &Arc<SyncerShared>) {
         let mut extra_threads = self.extra_threads.lock();
-        let number = extra_threads.len() + 1;
-        if number >= SYNCS_AT_ONCE {
+        let index = extra_threads.len() + 1;
+        if index >= SYNC_THREADS_MAX {
             return;
         }
 
@@ -343,7 +354,7 @@ impl Shared {
             .dir
             .env()
             .supervisor
-            .spawn_thread(format!("sync-{number}"), move || shared.run_segment_syncs());
+            .spawn_thread(format!("sync-{index}"), move || shared.run_segment_syncs());
         match thread {
             Ok(thread) => extra_threads.push(thread),
             Err(error) => tracing::debug!(%error, "cannot start another sync thread"),
@@ -352,9 +363,9 @@ impl Shared {
 
     /// Remembers a log whose sync lacked disk space or a file descriptor, for [`Syncer::retry_starved`]. The log may already be listed,
     /// because each append tries again.
-    fn keep_starved(&self, starved: StarvedSync) {
-        let address = Arc::as_ptr(&starved.log).addr();
-        self.starved.lock().insert(address, starved);
+    fn remember_blocked_sync(&self, blocked: BlockedSync) {
+        let address = Arc::as_ptr(&blocked.log).addr();
+        self.blocked_syncs.lock().insert(address, blocked);
     }
 }
 

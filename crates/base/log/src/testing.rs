@@ -33,7 +33,7 @@ pub(crate) struct Bench {
 
 pub(crate) const TOPIC: Uuid = Uuid::from_u128(77);
 
-/// Appends a client's batch. If it begins a transaction, the coordinator agrees.
+/// Appends a client's batch in a test. If it begins a transaction, acts as if the coordinator had verified it.
 pub(crate) fn produce(
     log: &Log,
     bytes: &[u8],
@@ -87,13 +87,19 @@ impl Bench {
     }
 
     /// Appends a batch with the given base offset and leader epoch, as a follower.
-    pub fn copy(&self, base: i64, epoch: i32, values: &[&str]) -> Result<AppendInfo, AppendError> {
-        self.log.append_as_follower(&self.copied(base, epoch, values))
+    pub fn copy(
+        &self,
+        base_offset: i64,
+        epoch: i32,
+        values: &[&str],
+    ) -> Result<AppendInfo, AppendError> {
+        self.log.append_as_follower(&self.copied(base_offset, epoch, values))
     }
 
     /// A batch as a leader would send it to a follower.
-    pub fn copied(&self, base: i64, epoch: i32, values: &[&str]) -> Vec<u8> {
-        let batch = self.builder(values).base_offset(Offset(base)).leader_epoch(LeaderEpoch(epoch));
+    pub fn copied(&self, base_offset: i64, epoch: i32, values: &[&str]) -> Vec<u8> {
+        let batch =
+            self.builder(values).base_offset(Offset(base_offset)).leader_epoch(LeaderEpoch(epoch));
         batch.build().unwrap().to_vec()
     }
 

@@ -7,37 +7,42 @@ use env::latency::Latency;
 
 /// When a piece of work ended, and how long it took.
 #[derive(Debug)]
-pub(crate) struct Timing {
+pub(crate) struct WorkTiming {
+    #[deprecated = "RN:pub:3891900:took:duration"]
     pub took: Duration,
     pub ended_at: Duration,
 }
 
 /// Runs `work`, traces its duration under `name`, and returns its result and that duration.
-pub(crate) fn timed<T>(env: &Env, name: &'static str, work: impl FnOnce() -> T) -> (T, Duration) {
-    let (done, timing) = watched(env, name, None, work);
-    (done, timing.took)
+pub(crate) fn run_traced<T>(
+    env: &Env,
+    name: &'static str,
+    work: impl FnOnce() -> T,
+) -> (T, Duration) {
+    let (result, timing) = run_measured(env, name, None, work);
+    (result, timing.took)
 }
 
 /// Runs `work`, traces its duration under `name`, and returns its result and timing. If `latency` is given, also records the duration
 /// there.
-pub(crate) fn watched<T>(
+pub(crate) fn run_measured<T>(
     env: &Env,
     name: &'static str,
     latency: Option<&Latency>,
     work: impl FnOnce() -> T,
-) -> (T, Timing) {
-    let began = env.clock.monotonic();
+) -> (T, WorkTiming) {
+    let started_at = env.clock.monotonic();
     if let Some(latency) = latency {
-        latency.begin(began);
+        latency.begin(started_at);
     }
 
-    let done = work();
+    let result = work();
 
     let ended_at = env.clock.monotonic();
-    let took = ended_at.saturating_sub(began);
+    let duration = ended_at.saturating_sub(started_at);
     if let Some(latency) = latency {
-        latency.end(took, ended_at);
+        latency.end(duration, ended_at);
     }
-    tracing::trace!(target: "timeline", work = %name, took_us = took.as_micros());
-    (done, Timing { took, ended_at })
+    tracing::trace!(target: "timeline", work = %name, took_us = duration.as_micros());
+    (result, WorkTiming { took: duration, ended_at })
 }

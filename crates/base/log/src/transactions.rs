@@ -3,15 +3,15 @@
 //!
 //! A log without transactions pays one atomic load for the last stable offset. What is open
 //! is part of the producer state ([`crate::producers`]). The aborted transactions are kept with the
-//! segments that hold their markers ([`aborted`]), where readers find them ([`search`]).
+//! segments that hold their markers ([`dump_txn_index`]), where readers find them ([`search`]).
 //!
 //! Writers update this state before they raise the log end. So a reader that knows the
 //! high watermark also finds everything about the transactions below it.
 
 pub(crate) mod aborted;
-pub(crate) mod ongoing;
 pub(crate) mod search;
 pub(crate) mod state;
+pub(crate) mod unstable;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -30,6 +30,7 @@ use crate::validate::{Intake, Origin};
 
 /// The end of a transaction, as its coordinator decided.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[deprecated = "RN:pub:5175030:Marker:TransactionMarker"]
 pub struct Marker {
     /// The producer.
     pub producer_id: ProducerId,
@@ -44,21 +45,19 @@ pub struct Marker {
 }
 
 impl Log {
-    /// What a transactional batch of this producer needs before it may be appended. `None` if its
-    /// transaction is already open in this log. Otherwise, ask the transaction's coordinator, and
-    /// then append the batch with [`Origin::Transaction`].
+    /// Begins the verification that the first batch of a transaction needs (KIP-890). `None` if the producer's transaction is already open in this log. Otherwise, ask the transaction's coordinator, and then append the batch with the returned guard in [`Origin::Transaction`].
+    #[deprecated = "RN:pub:6685873:verification:start_verification"]
     pub fn verification(
         &self,
         producer: ProducerId,
         epoch: ProducerEpoch,
     ) -> Result<Option<Verification>, AppendError> {
         let writer = self.writer.lock();
-        self.check_open()?;
-        writer.producers.verification(producer, epoch)
+        self.ensure_writable()?;
+        writer.producers.start_verification(producer, epoch)
     }
 
-    /// Whether a transactional batch of this producer could be appended now, with its verification if
-    /// it has one.
+    /// Checks whether a transactional batch of this producer could be appended now: its transaction is already open in this log, or `verification` by the coordinator is still valid.
     pub fn check_transaction(
         &self,
         producer: ProducerId,
@@ -66,8 +65,8 @@ impl Log {
         verification: Option<Verification>,
     ) -> Result<(), AppendError> {
         let writer = self.writer.lock();
-        self.check_open()?;
-        writer.producers.accepts(producer, epoch, verification)
+        self.ensure_writable()?;
+        writer.producers.check_can_append(producer, epoch, verification)
     }
 
     /// The epoch and the first offset of a producer's open transaction.
@@ -84,20 +83,26 @@ impl Log {
     pub fn append_marker(
         &self,
         marker: &Marker,
-        epoch: LeaderEpoch,
+        leader_epoch: LeaderEpoch,
     ) -> Result<AppendInfo, AppendError> {
         let Marker { committed, coordinator_epoch, version, .. } = *marker;
         let now = Timestamp(self.env.clock.wall_ms());
-        let end = EndTxnMarker { committed, coordinator_epoch };
-        let batch = BatchBuilder::end_txn(end, marker.producer_id, marker.epoch, now);
+        let end_marker = EndTxnMarker { committed, coordinator_epoch };
+        let batch = BatchBuilder::end_txn(end_marker, marker.producer_id, marker.epoch, now);
         let batch = batch.map_err(|error| AppendError::invalid(error.to_string()))?;
-        self.append_checked(&batch, epoch, Origin::Coordinator, Intake::default(), version)
+        self.validate_and_append(
+            &batch,
+            leader_epoch,
+            Origin::Coordinator,
+            Intake::default(),
+            version,
+        )
     }
 
     /// The first offset of the earliest open transaction.
     #[must_use]
     pub fn first_open_transaction(&self) -> Option<Offset> {
-        self.transactions.ongoing.lock().first_open()
+        self.transactions.unstable.lock().first_open()
     }
 
     /// The offset that `read_committed` readers may not pass: the first offset of the earliest
@@ -108,63 +113,71 @@ impl Log {
     /// result may be too low until the high watermark reaches the end that the log had then, unless
     /// [`Log::assume_stable`] has been called.
     #[must_use]
+    #[deprecated = "RN:pub:6995116:last_stable:last_stable_offset"]
     pub fn last_stable(&self, high_watermark: Offset) -> Offset {
-        let first = self.transactions.first_unstable.load(Ordering::Acquire);
-        if first >= high_watermark.0 {
+        let first_unstable = self.transactions.first_unstable.load(Ordering::Acquire);
+        if first_unstable >= high_watermark.0 {
             return high_watermark;
         }
-        let first = self.transactions.change(|ongoing| {
-            ongoing.settle(high_watermark);
-            ongoing.first()
+        let first_unstable = self.transactions.change(|unstable| {
+            unstable.settle(high_watermark);
+            unstable.first()
         });
         // A transaction may have begun with records that are deleted now.
-        first.map_or(high_watermark, |first| first.max(self.log_start()).min(high_watermark))
+        first_unstable.map_or(high_watermark, |first_unstable| {
+            first_unstable.max(self.log_start()).min(high_watermark)
+        })
     }
 
-    /// Like [`Log::last_stable`], but only the transactions that the broker runs for clients of other protocols hold readers back.
+    /// The last stable offset if only *internal* transactions count: those that the broker runs for clients of protocols other than Kafka's. Transactions of Kafka producers do not hold it back.
     #[must_use]
+    #[deprecated = "RN:pub:364769:last_stable_of_broker:internal_last_stable_offset"]
     pub fn last_stable_of_broker(&self, high_watermark: Offset) -> Offset {
         // This call also forgets the transactions whose markers are below the high watermark.
         if self.last_stable(high_watermark) == high_watermark {
             return high_watermark;
         }
-        let first = self.transactions.ongoing.lock().first_internal();
-        first.map_or(high_watermark, |first| first.max(self.log_start()).min(high_watermark))
+        let first_unstable = self.transactions.unstable.lock().first_internal();
+        first_unstable.map_or(high_watermark, |first_unstable| {
+            first_unstable.max(self.log_start()).min(high_watermark)
+        })
     }
 
     /// Whether the broker has run a transaction here for a client of another protocol, as far as the producer state remembers.
     #[must_use]
     pub fn has_internal_transactions(&self) -> bool {
-        self.writer.lock().producers.has_brokers_transactions()
+        self.writer.lock().producers.has_internal_transactions()
     }
 
     /// Tells a reopened log the last stable offset that it had when it was closed.
-    pub fn assume_stable(&self, stable: Offset) {
-        self.transactions.change(|ongoing| ongoing.assume_stable(stable));
+    pub fn assume_stable(&self, last_stable_offset: Offset) {
+        self.transactions.change(|unstable| unstable.assume_stable(last_stable_offset));
     }
 
     /// The aborted transactions with records in `from..to`, sorted by their markers. For a fetch
     /// response, call this after the records were read. The result lacks the transactions that are
     /// still open, so it is complete only up to the last stable offset.
+    #[deprecated = "RN:pub:7269290:aborted:aborted_transactions"]
     pub fn aborted(&self, from: Offset, to: Offset) -> Result<Vec<AbortedTransaction>, LogError> {
-        self.aborted_within(from, to, Wait::ForDisk)
+        self.find_aborted(from, to, Wait::ForDisk)
     }
 
-    /// Like [`Log::aborted`], but never waits for the disk. Returns `None` if it would have to.
+    /// The aborted transactions with records in `from..to`, without waiting for the disk. Returns `None` if it would have to.
+    #[deprecated = "RN:pub:2311186:aborted_in_memory:cached_aborted_transactions"]
     pub fn aborted_in_memory(
         &self,
         from: Offset,
         to: Offset,
     ) -> Result<Option<Vec<AbortedTransaction>>, LogError> {
-        match self.aborted_within(from, to, Wait::Never) {
-            Ok(found) => Ok(Some(found)),
+        match self.find_aborted(from, to, Wait::Never) {
+            Ok(aborted) => Ok(Some(aborted)),
             Err(LogError::NotInMemory) => Ok(None),
             Err(error) => Err(error),
         }
     }
 
     /// Finds the aborted transactions with records in `from..to`. Tries again if the search failed while the segments were replaced.
-    fn aborted_within(
+    fn find_aborted(
         &self,
         from: Offset,
         to: Offset,
@@ -175,11 +188,11 @@ impl Log {
         }
         loop {
             let segments = self.segments.load();
-            let found = self.search_aborted(&segments, from, to, wait);
+            let result = self.search_aborted(&segments, from, to, wait);
             // If the segments were replaced in the meantime, their files may be gone. Try again with
             // the new ones.
-            if found.is_ok() || Arc::ptr_eq(&segments, &self.segments.load()) {
-                return self.reporting_damage(found);
+            if result.is_ok() || Arc::ptr_eq(&segments, &self.segments.load()) {
+                return self.queue_scrub_on_damage(result);
             }
         }
     }

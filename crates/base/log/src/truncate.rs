@@ -18,73 +18,72 @@ use records::{Offset, Timestamp};
 
 use crate::error::LogError;
 use crate::files;
-use crate::index::{Index, relative};
+use crate::index::{SegmentIndex, to_relative_offset};
 use crate::log::damage::ScrubError;
-use crate::log::{Log, Writer};
+use crate::log::{Log, LogWriter};
 use crate::names;
-use crate::pace::FullSpeed;
 use crate::producers::Producers;
 use crate::quarantine::Quarantine;
-use crate::rescan::{ReplayState, can_resume, replay};
-use crate::segment::times::NewestEntry;
-use crate::segment::{BatchSummary, Segment, first_timestamp};
+use crate::rescan::{ProducerReplayState, can_replay_from_snapshot, replay_producer_state};
+use crate::segment::times::LastTimeEntry;
+use crate::segment::{BatchSummary, Segment, read_first_timestamp};
 use crate::slice::Wait;
+use crate::throttle::FullSpeed;
 use crate::walk::HeaderWalk;
 
 /// The maximum size of a producer snapshot.
-const SNAPSHOT_MAX: u64 = 64 << 20;
+const SNAPSHOT_BYTES_MAX: u64 = 64 << 20;
 
 /// What a truncation keeps and removes.
-struct Truncation {
-    end: Offset,
+struct TruncationPlan {
+    end_offset: Offset,
     /// The position of the new end in the last segment.
     position: u32,
-    kept: Arc<Segment>,
-    later: Vec<Arc<Segment>>,
+    /// The segment that has the new end, as it is before the truncation.
+    truncated_segment: Arc<Segment>,
+    removed_segments: Vec<Arc<Segment>>,
     /// Producer snapshots after the end, which are removed.
-    snapshots: Vec<PathBuf>,
-    left: Vec<Arc<Segment>>,
-    /// The last segment in `left`, and its file.
-    active: Arc<Segment>,
+    removed_snapshots: Vec<PathBuf>,
+    remaining_segments: Vec<Arc<Segment>>,
+    /// The last of `remaining_segments`, and its file.
+    active_segment: Arc<Segment>,
     file: Arc<dyn File>,
     producers: Producers,
     first_timestamp: Option<Timestamp>,
 }
 
 impl Log {
-    /// Truncates the log so that it ends at `to`. It ends earlier if `to` is inside a batch, or if
-    /// compaction left nothing right before `to`. Removes nothing if the log already ends at or
-    /// before `to`. Fails if `to` is before the log start.
-    pub fn truncate_to(&self, to: Offset) -> Result<(), LogError> {
+    /// Truncates the log so that it ends at `target`. It ends earlier if `target` is inside a batch, or if compaction left nothing right before it. Removes nothing if the log already ends at or before `target`. Fails if `target` is before the log start. Damaged records that are in the way are quarantined and skipped.
+    pub fn truncate_to(&self, target: Offset) -> Result<(), LogError> {
         loop {
-            let known = self.damages();
-            let result = self.truncate_unless_damaged(to);
+            let damage_before = self.damages();
+            let result = self.try_truncate(target);
             let Err(LogError::Damaged { path, .. }) = &result else { return result };
 
             // The next attempt skips what is quarantined.
-            let scrubbed = self.scrub_file(path, &FullSpeed);
-            self.check_open()?;
-            if let Err(ScrubError::Storage(error)) = scrubbed {
-                return self.fenced_unless_passing(Err(error));
+            let scrub_result = self.scrub_file(path, &FullSpeed);
+            self.ensure_writable()?;
+            if let Err(ScrubError::Storage(error)) = scrub_result {
+                return self.fence_dir_unless_transient(Err(error));
             }
-            if self.damages() == known {
-                return self.fencing(result);
+            if self.damages() == damage_before {
+                // The scrub found nothing new, so another attempt would fail in the same way.
+                return self.fence_dir_on_error(result);
             }
         }
     }
 
-    /// Makes one attempt at [`Log::truncate_to`]. If it finds unknown damage while it prepares, it returns that error and has truncated
-    /// nothing.
-    fn truncate_unless_damaged(&self, to: Offset) -> Result<(), LogError> {
-        let _one_at_a_time = self.syncing.lock();
-        self.check_open()?;
+    /// Makes one attempt to truncate the log to the offset `target`. If it finds unknown damage while it prepares, it returns that error and has truncated nothing.
+    fn try_truncate(&self, target: Offset) -> Result<(), LogError> {
+        let _guard = self.sync_lock.lock();
+        self.ensure_writable()?;
         let log_start = self.log_start();
         let log_end = self.log_end();
-        if to < log_start {
-            return Err(LogError::OutOfRange { offset: to, log_start, log_end });
+        if target < log_start {
+            return Err(LogError::OutOfRange { offset: target, log_start, log_end });
         }
 
-        if to >= log_end {
+        if target >= log_end {
             // This replica may have begun an epoch as the leader without appending a record. Other
             // replicas do not know that epoch.
             let _writer = self.writer.lock();
@@ -96,190 +95,218 @@ impl Log {
         // After this, no sync has to write files for segments that are removed now.
         self.sync_locked()?;
         let mut writer = self.writer.lock();
-        let prepared = match self.prepare_truncation(to) {
-            Err(damaged @ LogError::Damaged { .. }) => return Err(damaged),
+        let prepared = match self.plan_truncation(target) {
+            Err(damage @ LogError::Damaged { .. }) => return Err(damage),
             prepared => prepared,
         };
-        let Some(cut) = self.fenced_unless_passing(prepared)? else { return Ok(()) };
-        if cut.end < log_start {
+        let Some(plan) = self.fence_dir_unless_transient(prepared)? else { return Ok(()) };
+        if plan.end_offset < log_start {
             // The log starts inside a batch or a gap, and nothing is left after its start.
-            return self.restart(writer, log_start);
+            return self.truncate_fully_locked(writer, log_start);
         }
 
-        self.lower_ends(&mut writer, cut.end)?;
-        self.replayed_with.store(self.quarantine.load_full());
-        self.fencing(self.truncate_files(&mut writer, cut))
+        // The durable end is lowered before the files change, so that no crash leaves it above the log end.
+        self.lower_ends(&mut writer, plan.end_offset)?;
+        self.quarantine_at_replay.store(self.quarantine.load_full());
+        self.fence_dir_on_error(self.truncate_files(&mut writer, plan))
     }
 
-    /// Determines what will be left, without changing anything. Returns `None` if there is nothing
-    /// to truncate.
-    fn prepare_truncation(&self, to: Offset) -> Result<Option<Truncation>, LogError> {
+    /// Plans a truncation to the offset `target`, without changing anything: finds the new end, and rebuilds the last segment's indexes and the producer state there. Returns `None` if there is nothing to truncate.
+    fn plan_truncation(&self, target: Offset) -> Result<Option<TruncationPlan>, LogError> {
         let disk = &*self.env.disk;
         let segments = self.segments.load_full();
-        let at = segments.partition_point(|segment| segment.base <= to).saturating_sub(1);
-        let Some((kept, later)) = segments.get(at..).and_then(|rest| rest.split_first()) else {
+        let segment_index =
+            segments.partition_point(|segment| segment.base <= target).saturating_sub(1);
+        let Some((truncated_segment, removed_segments)) =
+            segments.get(segment_index..).and_then(|rest| rest.split_first())
+        else {
             return Ok(None);
         };
-        let path = kept.path();
+        let path = truncated_segment.path();
         let file = disk.open(&path, OpenMode::Write);
         let file = file.map_err(|error| LogError::io(&path, "open", error))?;
-        let extent = kept.extent();
-        let damages = self.damages();
-        let damaged = damages.iter().find(|range| range.first <= to && to < range.end);
-        // Everything from `position` on goes. No batch before it extends beyond `limit`.
-        let (position, limit) = if let Some(range) = damaged.filter(|at| at.segment == kept.base) {
+        let segment_end = truncated_segment.extent();
+        let damaged_ranges = self.damages();
+        let range_at_target =
+            damaged_ranges.iter().find(|range| range.first <= target && target < range.end);
+        // Everything from `position` on goes. No batch before it extends beyond `offset_limit`.
+        let (position, offset_limit) = if let Some(range) =
+            range_at_target.filter(|range| range.segment == truncated_segment.base)
+        {
             (range.position, range.first)
         } else {
-            match self.find(kept, &*file, extent, to, Wait::ForDisk)? {
-                None => (extent.size, extent.next),
-                Some((position, base)) => (position, base.min(to)),
+            match self.find_batch(truncated_segment, &*file, segment_end, target, Wait::ForDisk)? {
+                None => (segment_end.size, segment_end.next),
+                Some((position, base_offset)) => (position, base_offset.min(target)),
             }
         };
-        let index = kept.with_index(disk, &self.warm, Index::clone)?;
+        let index = truncated_segment.with_index(disk, &self.segment_cache, SegmentIndex::clone)?;
 
-        let active = Arc::new(Segment::active(path.clone(), kept.base, file.clone()));
-        let mut quarantine =
-            self.quarantine.load().as_ref().map_or_else(Quarantine::default, |it| (**it).clone());
-        quarantine.retain(|range| range.end <= limit);
-        active.set_holes(quarantine.holes(kept.base));
-        let interval = self.config.load().index_interval_bytes;
-        resume(&active, &*file, index, later.is_empty(), limit, position);
-        let mut walk = active.headers(&*file, active.extent().size, position);
+        let active_segment =
+            Arc::new(Segment::active(path.clone(), truncated_segment.base, file.clone()));
+        let mut quarantine = self
+            .quarantine
+            .load()
+            .as_ref()
+            .map_or_else(Quarantine::default, |quarantine| (**quarantine).clone());
+        quarantine.retain(|range| range.end <= offset_limit);
+        active_segment.set_holes(quarantine.holes(truncated_segment.base));
+        let index_interval_bytes = self.config.load().index_interval_bytes;
+        // The active segment's indexes are in memory. Those of a sealed one come from files without a checksum.
+        let trust =
+            if removed_segments.is_empty() { IndexTrust::Trusted } else { IndexTrust::Unverified };
+        resume_from_index(&active_segment, &*file, index, trust, offset_limit, position);
+        let mut walk = active_segment.headers(&*file, active_segment.extent().size, position);
         loop {
-            active.skip_hole();
-            let step = walk.next().map_err(|error| error.in_file(&path, active.extent().next))?;
-            let Some((_, header)) = step else { break };
-            active.publish(&[BatchSummary::of(&header)], interval);
+            active_segment.skip_hole();
+            let next_batch =
+                walk.next().map_err(|error| error.in_file(&path, active_segment.extent().next))?;
+            let Some((_, header)) = next_batch else { break };
+            active_segment.publish(&[BatchSummary::of(&header)], index_interval_bytes);
         }
         // There may be a gap before the first batch that goes.
-        let end = active.extent().next;
-        if end > limit {
+        let end = active_segment.extent().next;
+        if end > offset_limit {
             return Err(LogError::Damaged {
                 path,
                 position: u64::from(position),
-                offset: limit,
+                offset: offset_limit,
                 what: format!("the previous batch ends at offset {end}"),
             });
         }
-        let (mut aborted, unlisted) = self.aborted_of(kept);
+        let (mut aborted, old_unindexed_end) = self.known_aborted(truncated_segment);
         Arc::make_mut(&mut aborted).retain(|entry| entry.transaction.last < end);
-        active.aborted.set(aborted, unlisted.map(|it| it.min(end)).filter(|it| *it > kept.base));
-        let mut left: Vec<Arc<Segment>> = segments.iter().take(at).cloned().collect();
-        left.push(active.clone());
-        let (producers, snapshots) = self.producers_before(&left, end)?;
-        let first_timestamp = first_timestamp(&*file, &active)?;
-        let kept = kept.clone();
-        let later = later.to_vec();
-        Ok(Some(Truncation {
-            end,
+        active_segment.aborted.set(
+            aborted,
+            old_unindexed_end
+                .map(|unindexed_end| unindexed_end.min(end))
+                .filter(|unindexed_end| *unindexed_end > truncated_segment.base),
+        );
+        let mut remaining_segments: Vec<Arc<Segment>> =
+            segments.iter().take(segment_index).cloned().collect();
+        remaining_segments.push(active_segment.clone());
+        let (producers, removed_snapshots) = self.rebuild_producers_at(&remaining_segments, end)?;
+        let first_timestamp = read_first_timestamp(&*file, &active_segment)?;
+        let truncated_segment = truncated_segment.clone();
+        let removed_segments = removed_segments.to_vec();
+        Ok(Some(TruncationPlan {
+            end_offset: end,
             position,
-            kept,
-            later,
-            snapshots,
-            left,
-            active,
+            truncated_segment,
+            removed_segments,
+            removed_snapshots,
+            remaining_segments,
+            active_segment,
             file,
             producers,
             first_timestamp,
         }))
     }
 
-    /// Durably records the new end of the log, so that nothing after it counts as durable. Restores
-    /// the old state if the disk is full or there is no file descriptor.
-    fn lower_ends(&self, writer: &mut Writer, end: Offset) -> Result<(), LogError> {
-        let log_end = self.log_end();
-        let durable_end = self.durable_end();
+    /// The first step of a truncation: lowers the log end, the durable end and the recovery point to `end`, and records that in the write-ahead journal, so that nothing after it counts as durable. Restores the old state if that fails, as on a full disk.
+    fn lower_ends(&self, writer: &mut LogWriter, end: Offset) -> Result<(), LogError> {
+        let old_log_end = self.log_end();
+        let old_durable_end = self.durable_end();
         self.durable_end.fetch_min(end.0, Ordering::AcqRel);
         self.synced_end.fetch_min(end.0, Ordering::AcqRel);
         self.compaction.cut(end);
         self.log_end.store(end.0, Ordering::Release);
 
-        let lowered = self.journal.as_ref().map_or(Ok(()), |joined| joined.cut(self.marks()));
-        let lowered = self.fenced_unless_passing(lowered);
-        if lowered.is_err() {
+        let result = self
+            .journal
+            .as_ref()
+            .map_or(Ok(()), |journal_handle| journal_handle.cut(self.checkpoint_offsets()));
+        let result = self.fence_dir_unless_transient(result);
+        if result.is_err() {
             // All records still exist and are durable, but the small files may not be. Leave
             // `synced_end` low, so that the next sync writes them and raises it.
-            self.log_end.store(log_end.0, Ordering::Release);
-            self.durable_end.fetch_max(durable_end.0, Ordering::AcqRel);
+            self.log_end.store(old_log_end.0, Ordering::Release);
+            self.durable_end.fetch_max(old_durable_end.0, Ordering::AcqRel);
             writer.unsynced.active = true;
-            if let Some(joined) = &self.journal {
-                joined.mark_later(self.marks());
+            if let Some(journal_handle) = &self.journal {
+                journal_handle.mark_later(self.checkpoint_offsets());
             }
         } else {
             self.epochs.change(|epochs| epochs.truncate_from_end(end));
         }
-        lowered
+        result
     }
 
-    /// Truncates the files. If this fails, files may be partly truncated, or damage may no longer
-    /// be listed, so the caller fences the log.
-    fn truncate_files(&self, writer: &mut Writer, cut: Truncation) -> Result<(), LogError> {
+    /// Carries out a planned truncation: removes the later segments and snapshots, shortens and syncs the last segment, and installs the new producer and transaction state. If this fails, files may be partly truncated, so the caller must stop all writes to the log directory.
+    fn truncate_files(&self, writer: &mut LogWriter, plan: TruncationPlan) -> Result<(), LogError> {
         let disk = &*self.env.disk;
-        let Truncation { end, position, kept, file, active, .. } = cut;
+        let TruncationPlan {
+            end_offset: end,
+            position,
+            truncated_segment,
+            file,
+            active_segment,
+            ..
+        } = plan;
         // Do this before the files change, because new records will reuse these offsets.
-        self.retain_damage(|range| range.end <= end)?;
-        kept.set_holes(self.holes(kept.base));
+        self.retain_damaged_ranges(|range| range.end <= end)?;
+        truncated_segment.set_holes(self.damaged_regions(truncated_segment.base));
 
-        for segment in cut.later.iter().rev() {
-            for kind in [names::LOG, names::INDEX, names::TIME_INDEX, names::TXN_INDEX] {
-                files::remove(disk, &segment.sibling(kind))?;
+        for segment in plan.removed_segments.iter().rev() {
+            for extension in [names::LOG, names::INDEX, names::TIME_INDEX, names::TXN_INDEX] {
+                files::remove(disk, &segment.sibling(extension))?;
             }
         }
 
-        for kind in [names::INDEX, names::TIME_INDEX] {
-            files::remove(disk, &kept.sibling(kind))?;
+        for extension in [names::INDEX, names::TIME_INDEX] {
+            files::remove(disk, &truncated_segment.sibling(extension))?;
         }
 
-        if active.aborted.complete().is_none_or(|list| list.is_empty()) {
+        if active_segment.aborted.complete().is_none_or(|list| list.is_empty()) {
             // Otherwise the file stays, because snapshots before the end rely on it. Its later
             // entries are ignored until it is written again.
-            files::remove(disk, &kept.sibling(names::TXN_INDEX))?;
+            files::remove(disk, &truncated_segment.sibling(names::TXN_INDEX))?;
         }
 
-        let failed = |error| LogError::io(&kept.path(), "truncate", error);
-        file.set_len(u64::from(position)).map_err(failed)?;
-        file.sync_data().map_err(failed)?;
-        for snapshot in &cut.snapshots {
+        let to_error = |error| LogError::io(&truncated_segment.path(), "truncate", error);
+        file.set_len(u64::from(position)).map_err(to_error)?;
+        file.sync_data().map_err(to_error)?;
+        for snapshot in &plan.removed_snapshots {
             files::remove(disk, snapshot)?;
         }
 
-        self.sync_names()?;
-        self.transactions.change(|ongoing| ongoing.truncate(end, &cut.producers));
-        writer.producers = cut.producers;
-        writer.switch_to(active, file);
-        writer.first_timestamp = cut.first_timestamp;
+        self.sync_partition_dir()?;
+        self.transactions.change(|unstable| unstable.truncate(end, &plan.producers));
+        writer.producers = plan.producers;
+        writer.switch_to(active_segment, file);
+        writer.first_timestamp = plan.first_timestamp;
         writer.extra_snapshot = None;
         writer.unsynced.truncate(end);
-        self.segments.store(Arc::new(cut.left));
+        self.segments.store(Arc::new(plan.remaining_segments));
         Ok(())
     }
 
     /// Syncs the partition directory when that cannot be postponed. If there is no file descriptor
     /// for it, syncs the whole file system, for which a descriptor is always open.
-    pub(crate) fn sync_names(&self) -> Result<(), LogError> {
+    pub(crate) fn sync_partition_dir(&self) -> Result<(), LogError> {
         let disk = &*self.env.disk;
         match (files::sync_dir(disk, &self.dir), self.dir.parent()) {
-            (Err(error), Some(log_dir)) if error.is_too_many_open() => {
+            (Err(error), Some(log_dir)) if error.is_too_many_open_files() => {
                 disk.sync_all(log_dir).map_err(|error| LogError::io(log_dir, "sync", error))
             }
-            (synced, _) => synced,
+            (result, _) => result,
         }
     }
 
-    /// The producer state at `end`, and the snapshots after it.
-    fn producers_before(
+    /// Rebuilds the producer state at the offset `end` for a truncation, from the last usable snapshot and the batches after it. Also returns the paths of the snapshots after `end`, which have to be removed.
+    fn rebuild_producers_at(
         &self,
         segments: &[Arc<Segment>],
         end: Offset,
     ) -> Result<(Producers, Vec<PathBuf>), LogError> {
         let disk = &*self.env.disk;
-        let now = self.env.clock.wall_ms();
+        let now_ms = self.env.clock.wall_ms();
         let entries =
             disk.read_dir(&self.dir).map_err(|error| LogError::io(&self.dir, "list", error))?;
-        let mut from = segments.first().map_or(Offset::ZERO, |segment| segment.base);
+        let mut replay_start = segments.first().map_or(Offset::ZERO, |segment| segment.base);
         let mut producers = Producers::default();
-        let mut later = Vec::new();
-        let compacted_to = self.config.load().cleanup.compact.then_some(end);
+        let mut later_snapshots = Vec::new();
+        let compacted_end = self.config.load().cleanup.compact.then_some(end);
 
         for entry in &entries {
             let Some((offset, names::SNAPSHOT)) = names::parse_segment_file(&entry.name) else {
@@ -288,66 +315,89 @@ impl Log {
 
             let path = self.dir.join(&entry.name);
             if offset > end {
-                later.push(path);
+                later_snapshots.push(path);
                 continue;
             }
 
-            match disk.read(&path, SNAPSHOT_MAX).map_err(|error| LogError::io(&path, "read", error))
+            match disk
+                .read(&path, SNAPSHOT_BYTES_MAX)
+                .map_err(|error| LogError::io(&path, "read", error))
             {
                 // Do not skip this snapshot: it may have the only trace of batches that were
                 // deleted.
-                Err(error) if error.is_too_many_open() => return Err(error),
+                Err(error) if error.is_too_many_open_files() => return Err(error),
                 Ok(bytes)
-                    if let Ok(read) = Producers::decode(&bytes, now)
-                        && can_resume(offset, &read, segments, compacted_to) =>
+                    if let Ok(snapshot_state) = Producers::decode(&bytes, now_ms)
+                        && can_replay_from_snapshot(
+                            offset,
+                            &snapshot_state,
+                            segments,
+                            compacted_end,
+                        ) =>
                 {
-                    from = offset;
-                    producers = read;
+                    replay_start = offset;
+                    producers = snapshot_state;
                 }
                 Ok(_) | Err(_) => {}
             }
         }
 
-        let mut state = ReplayState { producers, ..ReplayState::default() };
-        replay(disk, &self.warm, segments, from, end, &mut state, now)?;
-        state.producers.void_verifications();
-        Ok((state.producers, later))
+        let mut state = ProducerReplayState { producers, ..ProducerReplayState::default() };
+        replay_producer_state(
+            disk,
+            &self.segment_cache,
+            segments,
+            replay_start,
+            end,
+            &mut state,
+            now_ms,
+        )?;
+        state.producers.invalidate_verifications();
+        Ok((state.producers, later_snapshots))
     }
 }
 
-/// Resumes a segment from the index entries for the batches before `end` and `size`. The last entry
-/// is left out, because the walk that follows adds it again. If that entry does not point to a
-/// batch, all entries are discarded. So are those of an index that is not `is_sure`, because it comes
-/// from files without a checksum, if the batches contradict its greatest timestamp.
-pub(crate) fn resume(
+/// Whether the entries of an index can be relied on.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum IndexTrust {
+    /// They were built in memory, or their files match a stored checksum.
+    Trusted,
+    /// They come from files without a checksum.
+    Unverified,
+}
+
+/// Initializes an empty `segment` from the entries of `index` for the batches before the offset `end` and the position `size`, so that the caller only has to read the headers after them. The last entry is left out, because that read adds it again. Leaves the segment empty if that entry does not point to a batch, or if the batches contradict the greatest timestamp of an unverified index.
+pub(crate) fn resume_from_index(
     segment: &Segment,
     file: &dyn File,
-    mut index: Index,
-    is_sure: bool,
+    mut index: SegmentIndex,
+    trust: IndexTrust,
     end: Offset,
     size: u32,
 ) {
-    let base = segment.base;
-    let before = relative(base, end);
-    index.offsets.retain(|entry| entry.relative < before && entry.position < size);
-    let Some(last) = index.offsets.pop() else { return };
-    let position = HeaderWalk::hinted(file, base, Some(last), 0, size).position();
-    if position != last.position {
+    let base_offset = segment.base;
+    let relative_end = to_relative_offset(base_offset, end);
+    index.offsets.retain(|entry| entry.relative < relative_end && entry.position < size);
+    let Some(last_entry) = index.offsets.pop() else { return };
+    let position = HeaderWalk::hinted(file, base_offset, Some(last_entry), 0, size).position();
+    if position != last_entry.position {
         return;
     }
 
-    index.times.retain(|entry| entry.relative <= last.relative);
-    let covered = base.plus(i64::from(last.relative)).next();
-    if !is_sure
-        && matches!(segment.confirms(file, NewestEntry::of(&index), covered, size), Ok(false))
+    index.times.retain(|entry| entry.relative <= last_entry.relative);
+    let indexed_end = base_offset.plus(i64::from(last_entry.relative)).next();
+    if trust == IndexTrust::Unverified
+        && matches!(segment.confirms(file, LastTimeEntry::of(&index), indexed_end, size), Ok(false))
     {
         return;
     }
 
-    index.times.retain(|entry| entry.relative < last.relative);
-    let next =
-        index.offsets.last().map_or(base, |entry| base.plus(i64::from(entry.relative)).next());
-    segment.resume(index, last.position, next);
+    index.times.retain(|entry| entry.relative < last_entry.relative);
+    let next_offset = index
+        .offsets
+        .last()
+        .map_or(base_offset, |entry| base_offset.plus(i64::from(entry.relative)).next());
+    segment.resume(index, last_entry.position, next_offset);
 }
 
 #[cfg(test)]

@@ -24,10 +24,11 @@ use smallvec::SmallVec;
 use crate::config::{Compression, LogConfig};
 use crate::error::{AppendError, RecordFault, codec_error};
 use crate::producers::verification::Verification;
-use crate::section::Section;
+use crate::section::UncompressedRecords;
 
 /// Who appends a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:5313969:Origin:AppendOrigin"]
 pub enum Origin {
     /// A client's produce request. Everything is checked.
     Client,
@@ -52,6 +53,7 @@ impl Origin {
         matches!(self, Origin::Client | Origin::Transaction(_))
     }
 
+    /// The guard that shows that the transaction coordinator was asked, if the batch begins a transaction in this log.
     pub(crate) fn verification(self) -> Option<Verification> {
         match self {
             Origin::Transaction(verification) | Origin::TransactionOffsets(verification) => {
@@ -64,6 +66,7 @@ impl Origin {
 
 /// What the log has to know about a client's batch, beyond its [`Origin`].
 #[derive(Clone, Copy, Debug, Default)]
+#[deprecated = "RN:pub:1791121:Intake:AppendOptions"]
 pub struct Intake<'a> {
     /// The client whose stamps have to be checked. `None` keeps all stamps.
     pub claimant: Option<Claimant<'a>>,
@@ -75,56 +78,63 @@ pub struct Intake<'a> {
 
 /// Most records that an error lists. This keeps the reply small, and a client with more invalid
 /// records learns nothing from the rest.
-const FAULTS_MAX: usize = 100;
+const REJECTED_RECORDS_MAX: usize = 100;
 
 /// A batch that is ready to be written, except for its base offset and leader epoch.
 #[derive(Debug)]
-pub(crate) struct Prepared<'a> {
+pub(crate) struct PreparedBatch<'a> {
     /// The header as it will be written.
     pub header: BatchHeader,
-    head: [u8; HEADER_LEN],
-    head_len: usize,
+    /// The encoded header, of which the first `header_len` bytes are written. `rest` has the batch's remaining bytes.
+    header_bytes: [u8; HEADER_LEN],
+    header_len: usize,
     rest: Cow<'a, [u8]>,
 }
 
 /// The batches of one append.
-pub(crate) type PreparedBatches<'a> = SmallVec<[Prepared<'a>; 1]>;
+pub(crate) type PreparedBatches<'a> = SmallVec<[PreparedBatch<'a>; 1]>;
 
-impl<'a> Prepared<'a> {
-    fn verbatim(batch: &Batch<'a>) -> Prepared<'a> {
-        Prepared {
+impl<'a> PreparedBatch<'a> {
+    /// A batch that is written as it was received. Only its first bytes, which have the base offset and leader epoch, are replaced.
+    fn verbatim(batch: &Batch<'a>) -> PreparedBatch<'a> {
+        PreparedBatch {
             header: batch.header,
-            head: batch.header.to_bytes(),
-            head_len: PREFIX_LEN,
+            header_bytes: batch.header.to_bytes(),
+            header_len: PREFIX_LEN,
             rest: Cow::Borrowed(batch.bytes.get(PREFIX_LEN..).unwrap_or_default()),
         }
     }
 
     /// Sets the base offset and the leader epoch.
-    pub fn place(&mut self, base: Offset, epoch: LeaderEpoch) {
-        self.header.base_offset = base;
+    #[deprecated = "RN:pub:4248083:place:assign_offset"]
+    pub fn place(&mut self, base_offset: Offset, epoch: LeaderEpoch) {
+        self.header.base_offset = base_offset;
         self.header.leader_epoch = epoch;
-        self.head = self.header.to_bytes();
+        self.header_bytes = self.header.to_bytes();
     }
 
     /// Size of the batch on disk, in bytes.
     pub fn len(&self) -> usize {
-        self.head_len + self.rest.len()
+        self.header_len + self.rest.len()
     }
 
     /// The parts to write, in order.
+    #[deprecated = "RN:pub:6954391:parts:buffers"]
     pub fn parts(&self) -> [IoSlice<'_>; 2] {
-        [IoSlice::new(self.head.get(..self.head_len).unwrap_or_default()), IoSlice::new(&self.rest)]
+        [
+            IoSlice::new(self.header_bytes.get(..self.header_len).unwrap_or_default()),
+            IoSlice::new(&self.rest),
+        ]
     }
 }
 
-/// Checks the batches of an append and converts them to the form in which they are stored.
-pub(crate) fn prepare<'a>(
+/// Validates the batches of an append and converts them to the form in which they are stored. Only the broker itself may append several at once, and only if the later ones have no producer id.
+pub(crate) fn prepare_batches<'a>(
     bytes: &'a [u8],
     origin: Origin,
-    intake: Intake<'_>,
+    options: Intake<'_>,
     config: &LogConfig,
-    now: Now,
+    now: ClockBounds,
 ) -> Result<PreparedBatches<'a>, AppendError> {
     let mut prepared = PreparedBatches::new();
     for batch in batches(bytes) {
@@ -141,7 +151,7 @@ pub(crate) fn prepare<'a>(
                 ));
             }
         }
-        prepared.push(prepare_one(&batch, origin, intake, config, now)?);
+        prepared.push(prepare_batch(&batch, origin, options, config, now)?);
     }
 
     if prepared.is_empty() {
@@ -150,23 +160,24 @@ pub(crate) fn prepare<'a>(
     Ok(prepared)
 }
 
-/// Validates one batch, recompresses it if the topic uses another codec, and sets its timestamp type and maximum timestamp. Only the
-/// records of a client's batch are checked.
-fn prepare_one<'a>(
+/// Validates one batch, recompresses it if the topic uses another codec, and sets its timestamp type and maximum timestamp. Only the records of a client's batch are checked. Those may also lose stamps (headers that the broker vouches for) that are false, and get a header that keeps their ids unique in a log whose offsets were used before.
+fn prepare_batch<'a>(
     batch: &Batch<'a>,
     origin: Origin,
-    intake: Intake<'_>,
+    options: Intake<'_>,
     config: &LogConfig,
-    now: Now,
-) -> Result<Prepared<'a>, AppendError> {
-    let intake =
-        Intake { added_bytes: intake.added_bytes + copy_allowance(batch.bytes, config), ..intake };
-    check_size(batch.bytes.len().saturating_sub(intake.added_bytes), origin, config)?;
+    now: ClockBounds,
+) -> Result<PreparedBatch<'a>, AppendError> {
+    let options = Intake {
+        added_bytes: options.added_bytes + copy_allowance(batch.bytes, config),
+        ..options
+    };
+    check_size(batch.bytes.len().saturating_sub(options.added_bytes), origin, config)?;
     batch.check_crc()?;
     let header = &batch.header;
     check_header(header, origin)?;
-    let create_time = config.timestamp_type == TimestampType::CreateTime;
-    let target = match config.compression {
+    let uses_create_time = config.timestamp_type == TimestampType::CreateTime;
+    let target_codec = match config.compression {
         Compression::Codec(codec, level)
             if codec != header.codec() && !header.attributes.is_control() =>
         {
@@ -176,127 +187,142 @@ fn prepare_one<'a>(
     };
 
     let mut section = None;
-    let mut corrected = None;
-    let mut marked = None;
+    let mut without_false_stamps = None;
+    let mut with_reuse_headers = None;
     let max_timestamp = if origin.is_client() {
-        if create_time && header.attributes.timestamp_type() == TimestampType::LogAppendTime {
+        if uses_create_time && header.attributes.timestamp_type() == TimestampType::LogAppendTime {
             return Err(AppendError::InvalidTimestamp {
                 message: "a producer must not use the timestamp type LogAppendTime".to_owned(),
                 records: Vec::new(),
             });
         }
 
-        let section = section.insert(decompressed(batch, config)?);
-        let summary = check_records(section, header).map_err(|error| record_error(&error))?;
+        let section = section.insert(decompress_records(batch, config)?);
+        let summary =
+            check_records(section, header).map_err(|error| invalid_record_error(&error))?;
         if config.cleanup.compact && summary.without_key > 0 && !header.attributes.is_control() {
-            return Err(missing_keys(batch, section));
+            return Err(missing_keys_error(batch, section));
         }
 
-        check_decompressed(batch, section, config)?;
+        check_decompressed_sizes(batch, section, config)?;
         if summary.has_stamps
-            && let Some(claimant) = intake.claimant
+            && let Some(claimant) = options.claimant
         {
-            corrected = remove_false_claims(batch.records(section), claimant);
+            without_false_stamps = remove_false_claims(batch.records(section), claimant);
         }
-        if create_time {
+        if uses_create_time {
             check_timestamps(batch, section, &summary, config, now)?;
-            let section = corrected.as_deref().unwrap_or(section);
-            marked =
-                reuse::marked_section(batch, section, &summary, config, now.earliest..=now.latest)?;
+            let section = without_false_stamps.as_deref().unwrap_or(section);
+            with_reuse_headers = reuse::add_reuse_headers(
+                batch,
+                section,
+                &summary,
+                config,
+                now.earliest..=now.latest,
+            )?;
         }
         summary.max_timestamp
     } else {
         header.max_timestamp
     };
 
-    let mut out = match (corrected, target) {
-        (None, None) => Prepared::verbatim(batch),
-        (Some(corrected), _) => {
-            let (codec, level) = target.unwrap_or((header.codec(), None));
-            recompress(batch, codec, level, &corrected)?
+    let mut prepared = match (without_false_stamps, target_codec) {
+        (None, None) => PreparedBatch::verbatim(batch),
+        (Some(without_false_stamps), _) => {
+            let (codec, level) = target_codec.unwrap_or((header.codec(), None));
+            recompress(batch, codec, level, &without_false_stamps)?
         }
         (None, Some((codec, level))) => {
             let section = match section {
                 Some(section) => section,
-                None => decompressed(batch, config)?,
+                None => decompress_records(batch, config)?,
             };
             recompress(batch, codec, level, &section)?
         }
     };
     // Another codec can make the batch larger.
-    if target.is_some() {
-        check_size(out.len().saturating_sub(intake.added_bytes), origin, config)?;
+    if target_codec.is_some() {
+        check_size(prepared.len().saturating_sub(options.added_bytes), origin, config)?;
     }
-    // After the checks of size, because the broker's marks do not count against the topic's limit.
-    if let Some(marked) = marked {
-        let (codec, level) = target.unwrap_or((header.codec(), None));
-        out = recompress(batch, codec, level, &marked)?;
+    // After the checks of size, because the headers that the broker adds do not count against the topic's limit.
+    if let Some(with_reuse_headers) = with_reuse_headers {
+        let (codec, level) = target_codec.unwrap_or((header.codec(), None));
+        prepared = recompress(batch, codec, level, &with_reuse_headers)?;
     }
 
-    let attributes = out.header.attributes.with_timestamp_type(config.timestamp_type);
-    let max_timestamp = if create_time { max_timestamp } else { now.latest };
-    if attributes != out.header.attributes || max_timestamp != out.header.max_timestamp {
-        restamp(&mut out, batch, attributes, max_timestamp);
+    let attributes = prepared.header.attributes.with_timestamp_type(config.timestamp_type);
+    let max_timestamp = if uses_create_time { max_timestamp } else { now.latest };
+    if attributes != prepared.header.attributes || max_timestamp != prepared.header.max_timestamp {
+        rewrite_header(&mut prepared, batch, attributes, max_timestamp);
     }
-    Ok(out)
+    Ok(prepared)
 }
 
-/// Changes fields that the checksum covers, which requires a complete new header.
-fn restamp(
-    out: &mut Prepared<'_>,
+/// Sets the attributes and the maximum timestamp of a prepared batch. The checksum covers them, so the whole header is replaced, and not only its first bytes.
+fn rewrite_header(
+    prepared: &mut PreparedBatch<'_>,
     original: &Batch<'_>,
     attributes: records::Attributes,
     max_timestamp: Timestamp,
 ) {
-    let head = if out.head_len == HEADER_LEN {
+    let header_bytes = if prepared.header_len == HEADER_LEN {
         // The batch was recompressed, so the header and the section are the new ones.
-        let mut whole = Vec::with_capacity(out.len());
-        whole.extend_from_slice(&out.header.to_bytes());
-        whole.extend_from_slice(&out.rest);
-        let batch = Batch { header: out.header, bytes: &whole };
+        let mut batch_bytes = Vec::with_capacity(prepared.len());
+        batch_bytes.extend_from_slice(&prepared.header.to_bytes());
+        batch_bytes.extend_from_slice(&prepared.rest);
+        let batch = Batch { header: prepared.header, bytes: &batch_bytes };
         patched_header(&batch, Offset::ZERO, LeaderEpoch::NONE, attributes, max_timestamp)
     } else {
-        out.rest = match std::mem::take(&mut out.rest) {
+        prepared.rest = match std::mem::take(&mut prepared.rest) {
             Cow::Borrowed(rest) => {
                 Cow::Borrowed(rest.get(HEADER_LEN - PREFIX_LEN..).unwrap_or_default())
             }
             owned @ Cow::Owned(_) => owned,
         };
-        out.head_len = HEADER_LEN;
+        prepared.header_len = HEADER_LEN;
         patched_header(original, Offset::ZERO, LeaderEpoch::NONE, attributes, max_timestamp)
     };
-    out.head = head;
-    if let Ok(header) = BatchHeader::parse(&head) {
-        out.header = header;
+    prepared.header_bytes = header_bytes;
+    if let Ok(header) = BatchHeader::parse(&header_bytes) {
+        prepared.header = header;
     }
 }
 
-fn decompressed<'a>(batch: &Batch<'a>, config: &LogConfig) -> Result<Section<'a>, AppendError> {
-    let cap = config.decompressed_bytes_max;
-    Section::of(batch, cap).map_err(|error| codec_error(&error, cap))
+/// Returns the batch's uncompressed records. Fails if they exceed the topic's limit on the decompressed size.
+fn decompress_records<'a>(
+    batch: &Batch<'a>,
+    config: &LogConfig,
+) -> Result<UncompressedRecords<'a>, AppendError> {
+    let bytes_max = config.decompressed_bytes_max;
+    UncompressedRecords::of(batch, bytes_max).map_err(|error| codec_error(&error, bytes_max))
 }
 
-/// Compresses a batch's uncompressed records, `section`, with `codec`.
+/// Builds the batch to write from the header of `batch` and the uncompressed records in `section`, compressed with `codec`.
 fn recompress<'a>(
     batch: &Batch<'_>,
     codec: Codec,
     level: Option<i32>,
     section: &[u8],
-) -> Result<Prepared<'a>, AppendError> {
+) -> Result<PreparedBatch<'a>, AppendError> {
     let mut bytes = recompress_section(batch, codec, level, section)
         .map_err(|error| AppendError::invalid(error.to_string()))?;
     let header = BatchHeader::parse(&bytes)?;
     let rest = bytes.split_off(HEADER_LEN.min(bytes.len()));
-    Ok(Prepared { header, head: header.to_bytes(), head_len: HEADER_LEN, rest: Cow::Owned(rest) })
+    Ok(PreparedBatch {
+        header,
+        header_bytes: header.to_bytes(),
+        header_len: HEADER_LEN,
+        rest: Cow::Owned(rest),
+    })
 }
 
-/// The bytes by which a batch may exceed the limit, because the broker has added fields to a copy of its record: the id of the original, or
-/// the history of an AMQP dead letter.
+/// The bytes by which a batch may exceed `max.message.bytes`, because the broker has added headers to a copy of its record: the id of the original, or the history of an AMQP dead letter. Looks only at the first record of an uncompressed batch.
 ///
-/// A redrive sends such a record like any client. A client that writes these headers itself gains no more than these bytes.
+/// A dead letter that is sent back to its topic arrives like any client's record. A client that writes these headers itself gains no more than these bytes.
 #[must_use]
+#[deprecated = "RN:pub:3597392:copy_allowance:copied_record_allowance"]
 pub fn copy_allowance(batch: &[u8], config: &LogConfig) -> usize {
-    const BY_HEADER: [(&str, usize); 2] =
+    const ALLOWANCE_BY_HEADER: [(&str, usize); 2] =
         [(records::id::FIRST_ID, 80), ("x-last-death-queue", 4 << 10)];
     if batch.len() <= config.max_message_bytes as usize {
         return 0;
@@ -308,7 +334,7 @@ pub fn copy_allowance(batch: &[u8], config: &LogConfig) -> usize {
         return 0;
     };
     let has_header = |name: &str| record.headers.clone().any(|(key, _)| key == name.as_bytes());
-    BY_HEADER.iter().filter(|(name, _)| has_header(name)).map(|(_, bytes)| bytes).sum()
+    ALLOWANCE_BY_HEADER.iter().filter(|(name, _)| has_header(name)).map(|(_, bytes)| bytes).sum()
 }
 
 fn check_size(size: usize, origin: Origin, config: &LogConfig) -> Result<(), AppendError> {
@@ -319,8 +345,7 @@ fn check_size(size: usize, origin: Origin, config: &LogConfig) -> Result<(), App
     Ok(())
 }
 
-/// Checks the record count and the producer fields of a header. For a client, also refuses control batches, a transactional batch
-/// without a producer id, and a base offset other than 0.
+/// Checks the record count and the producer fields of a header. For a client, also rejects control batches, a transactional batch without a producer id, and a base offset other than 0.
 fn check_header(header: &BatchHeader, origin: Origin) -> Result<(), AppendError> {
     if header.record_count <= 0 {
         return Err(AppendError::invalid("the batch has no records"));
@@ -364,8 +389,8 @@ fn check_header(header: &BatchHeader, origin: Origin) -> Result<(), AppendError>
     Ok(())
 }
 
-/// Converts the error of a malformed batch into a refusal, which names the faulty record if one is to blame.
-fn record_error(error: &RecordError) -> AppendError {
+/// Converts the error of a malformed batch into an append error, which names the faulty record if one is to blame.
+fn invalid_record_error(error: &RecordError) -> AppendError {
     let index = match error {
         RecordError::TooFew { .. }
         | RecordError::TrailingBytes { .. }
@@ -382,13 +407,13 @@ fn record_error(error: &RecordError) -> AppendError {
     AppendError::InvalidRecord { message, records }
 }
 
-/// The refusal of a batch for a compacted topic. It lists the first records that have no key.
-fn missing_keys(batch: &Batch<'_>, section: &[u8]) -> AppendError {
+/// The error for a batch that a compacted topic rejects. It lists the first records that have no key. `section` has the uncompressed records.
+fn missing_keys_error(batch: &Batch<'_>, section: &[u8]) -> AppendError {
     let records = batch
         .records(section)
         .flatten()
         .filter(|record| record.key.is_none())
-        .take(FAULTS_MAX)
+        .take(REJECTED_RECORDS_MAX)
         .map(|record| RecordFault {
             index: record.offset_delta,
             message: "a compacted topic cannot accept a record without a key".to_owned(),
@@ -400,8 +425,8 @@ fn missing_keys(batch: &Batch<'_>, section: &[u8]) -> AppendError {
     }
 }
 
-/// Refuses a compressed batch with a record that is larger than `max.decompressed.message.bytes`.
-fn check_decompressed(
+/// Rejects a compressed batch with a record that is larger than `max.decompressed.message.bytes`. `section` has the uncompressed records.
+fn check_decompressed_sizes(
     batch: &Batch<'_>,
     section: &[u8],
     config: &LogConfig,
@@ -413,7 +438,9 @@ fn check_decompressed(
 
     let len = |part: Option<&[u8]>| part.map_or(0, <[u8]>::len);
     let mut records = batch.records(section).flatten();
-    match records.find(|it| len(it.key) + len(it.value) + it.headers.raw().len() > max) {
+    match records
+        .find(|record| len(record.key) + len(record.value) + record.headers.raw().len() > max)
+    {
         Some(record) => Err(AppendError::invalid(format!(
             "record {} has more than the {max} bytes of max.decompressed.message.bytes",
             record.offset_delta
@@ -424,18 +451,18 @@ fn check_decompressed(
 
 /// The range in which the current time lies. The two ends differ while the clocks of a cluster disagree.
 #[derive(Clone, Copy)]
-pub(crate) struct Now {
+pub(crate) struct ClockBounds {
     pub earliest: Timestamp,
     pub latest: Timestamp,
 }
 
-/// Refuses a batch with timestamps too far in the past or the future, and lists the records that have them.
+/// Rejects a batch with timestamps too far in the past or the future, and lists the records that have them. `now` is a range, because the clocks of a cluster may disagree. Records without a timestamp pass.
 fn check_timestamps(
     batch: &Batch<'_>,
     section: &[u8],
     summary: &RecordsSummary,
     config: &LogConfig,
-    now: Now,
+    now: ClockBounds,
 ) -> Result<(), AppendError> {
     let clamp = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
     let earliest = now.earliest.plus_ms(clamp(config.timestamp_before_max_ms).saturating_neg());
@@ -445,33 +472,33 @@ fn check_timestamps(
     }
 
     // A second pass finds out which records are wrong. It is worth the cost only now.
-    let faults: Vec<RecordFault> = batch
+    let rejected_records: Vec<RecordFault> = batch
         .records(section)
         .flatten()
         .filter_map(|record| {
             let timestamp = record.timestamp(&batch.header);
-            let bad = timestamp.is_some() && (timestamp < earliest || timestamp > latest);
-            bad.then(|| RecordFault {
+            let is_out_of_range = timestamp.is_some() && (timestamp < earliest || timestamp > latest);
+            is_out_of_range.then(|| RecordFault {
                 index: record.offset_delta,
                 message: format!(
                     "timestamp {timestamp} is out of range, it must be within [{earliest}, {latest}]"
                 ),
             })
         })
-        .take(FAULTS_MAX)
+        .take(REJECTED_RECORDS_MAX)
         .collect();
-    if faults.is_empty() {
+    if rejected_records.is_empty() {
         return Ok(());
     }
 
     Err(AppendError::InvalidTimestamp {
         message: "one or more records have been rejected due to invalid timestamp".to_owned(),
-        records: faults,
+        records: rejected_records,
     })
 }
 
 /// The end marker in a control batch. `None` if compaction has emptied the batch.
-pub(crate) fn marker_of(batch: &Batch<'_>) -> Option<EndTxnMarker> {
+pub(crate) fn parse_end_txn_marker(batch: &Batch<'_>) -> Option<EndTxnMarker> {
     let section = batch.record_section();
     let record: Record<'_> = batch.records(section).next()?.ok()?;
     EndTxnMarker::parse(&record).ok()

@@ -6,8 +6,8 @@ use records::{BatchBuilder, Codec, LeaderEpoch};
 use uuid::Uuid;
 
 use super::*;
-use crate::pace::FullSpeed;
 use crate::testing::Bench;
+use crate::throttle::FullSpeed;
 use crate::{Cleanup, LogConfig, Origin};
 
 fn config() -> LogConfig {

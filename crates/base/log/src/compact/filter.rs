@@ -20,59 +20,71 @@ use records::{
     TimestampType, recompress_section,
 };
 
-use super::key_map::{HashedKey, KeyMap, LOOKED_UP_TOGETHER};
-use super::transactions::Transactions;
+use super::key_map::{HashedKey, KeyMap, LOOKUP_GROUP_SIZE};
+use super::transactions::TransactionTracker;
 use crate::config::Compression;
 use crate::log::Log;
-use crate::section::Section;
-use crate::transactions::aborted::Entry;
+use crate::section::UncompressedRecords;
+use crate::transactions::aborted::TxnIndexEntry;
 
 /// For each producer, its epoch and the last offset of the data batch whose header has to stay, if the log knows one.
 pub(crate) type LastBatchByProducer = BTreeMap<ProducerId, (ProducerEpoch, Option<Offset>)>;
 
 /// What happens to a batch.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub(crate) enum BatchAction {
     /// It is kept unchanged.
-    Verbatim,
+    Retain,
     /// It is replaced with these bytes.
-    Rewritten(Vec<u8>),
+    Rewrite(Vec<u8>),
     /// It is removed completely.
-    Dropped,
+    Discard,
 }
 
 /// Which records stay.
 #[derive(Clone, Copy)]
-pub(crate) enum Selection<'a> {
+pub(crate) enum RecordSelection<'a> {
     /// The last one of each key.
-    Latest(&'a KeyMap),
+    LatestPerKey(&'a KeyMap),
     /// Those at these offsets.
     Offsets(&'a OffsetSet),
 }
 
+/// What happens to the tombstones of a batch that are the last records of their keys.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Tombstones {
+    Retain,
+    Discard,
+}
+
 /// Decides about batches in offset order.
-pub(crate) struct Filter<'a> {
-    pub selection: Selection<'a>,
-    pub transactions: Transactions,
+pub(crate) struct BatchFilter<'a> {
+    pub selection: RecordSelection<'a>,
+    pub transactions: TransactionTracker,
+    #[deprecated = "RN:pub:4396269:last_of:last_batch_by_producer"]
     pub last_of: LastBatchByProducer,
     /// The offsets at which one leader epoch follows another, in order.
     pub epoch_changes: Vec<Offset>,
     pub now: Timestamp,
     /// The delete horizon for tombstones and markers that do not have one yet.
+    #[deprecated = "RN:pub:1944154:horizon:delete_horizon"]
     pub horizon: Timestamp,
     /// See [`crate::Log::keep_marks_from`].
+    #[deprecated = "RN:pub:6117973:marks_kept_from:tombstones_retained_from"]
     pub marks_kept_from: &'a AtomicI64,
     pub compression: Compression,
     pub decompressed_bytes_max: usize,
+    #[deprecated = "RN:pub:5742483:kept:retained"]
     pub kept: RetainedRecords,
     /// Records whose keys are looked up together.
-    pub together: Vec<Candidate>,
+    #[deprecated = "RN:pub:2522350:together:lookup_group"]
+    pub together: Vec<CandidateRecord>,
 }
 
 /// A record that may be kept.
 #[derive(Debug)]
-pub(crate) struct Candidate {
-    at: Range<usize>,
+pub(crate) struct CandidateRecord {
+    byte_range: Range<usize>,
     offset: Offset,
     timestamp: Timestamp,
     is_tombstone: bool,
@@ -83,134 +95,141 @@ pub(crate) struct Candidate {
 #[derive(Debug, Default)]
 pub(crate) struct RetainedRecords {
     /// The byte ranges of consecutive records, and the number of records in each.
-    parts: Vec<(Range<usize>, i32)>,
+    byte_ranges: Vec<(Range<usize>, i32)>,
     count: i32,
     max_timestamp: Option<Timestamp>,
     has_tombstone: bool,
 }
 
 impl RetainedRecords {
+    /// Resets everything, but keeps the allocation of the list.
     fn clear(&mut self) {
-        self.parts.clear();
+        self.byte_ranges.clear();
         *self = RetainedRecords {
-            parts: std::mem::take(&mut self.parts),
+            byte_ranges: std::mem::take(&mut self.byte_ranges),
             ..RetainedRecords::default()
         };
     }
 
-    /// Adds a record, extending the last byte range if the record follows it directly.
-    fn push(&mut self, record: &Candidate) {
-        let at = record.at.clone();
+    /// Adds a record that compaction retains. Extends the last byte range if the record follows it directly, so that adjacent records are copied at once.
+    fn push(&mut self, record: &CandidateRecord) {
+        let byte_range = record.byte_range.clone();
         self.count += 1;
         self.has_tombstone |= record.is_tombstone;
         self.max_timestamp = self.max_timestamp.max(Some(record.timestamp));
-        match self.parts.last_mut() {
-            Some((part, count)) if part.end == at.start => {
-                part.end = at.end;
+        match self.byte_ranges.last_mut() {
+            Some((last_range, count)) if last_range.end == byte_range.start => {
+                last_range.end = byte_range.end;
                 *count += 1;
             }
-            _ => self.parts.push((at, 1)),
+            _ => self.byte_ranges.push((byte_range, 1)),
         }
     }
 }
 
-impl<'a> Filter<'a> {
-    /// A filter for the batches of `log` below `limit`.
+impl<'a> BatchFilter<'a> {
+    /// Creates the filter for one compaction of `log` below the offset `limit`. It takes a snapshot of the log's settings, leader epochs and producers. Tombstones and transaction markers from `tombstones_retained_from` on never expire, because a replica may still need them.
     pub fn new(
         log: &Log,
-        selection: Selection<'a>,
-        aborted: &[Entry],
+        selection: RecordSelection<'a>,
+        aborted: &[TxnIndexEntry],
         limit: Offset,
-        marks_kept_from: &'a AtomicI64,
-    ) -> Filter<'a> {
-        let settings = log.config();
+        tombstones_retained_from: &'a AtomicI64,
+    ) -> BatchFilter<'a> {
+        let config = log.config();
         let now = Timestamp(log.env.clock.wall_ms());
-        let retention = i64::try_from(settings.delete_retention_ms).unwrap_or(i64::MAX);
-        let epoch_changes = log.epochs.read().changes().collect();
-        Filter {
+        let delete_retention_ms = i64::try_from(config.delete_retention_ms).unwrap_or(i64::MAX);
+        let epoch_changes = log.epochs.read().change_offsets().collect();
+        BatchFilter {
             selection,
-            transactions: Transactions::from(aborted, Offset::ZERO),
-            last_of: log.writer.lock().producers.last_of_each(limit),
+            transactions: TransactionTracker::from(aborted, Offset::ZERO),
+            last_of: log.writer.lock().producers.last_batch_by_producer(limit),
             epoch_changes,
             now,
-            horizon: now.plus_ms(retention),
-            marks_kept_from,
-            compression: settings.compression,
-            decompressed_bytes_max: settings.decompressed_bytes_max,
+            horizon: now.plus_ms(delete_retention_ms),
+            marks_kept_from: tombstones_retained_from,
+            compression: config.compression,
+            decompressed_bytes_max: config.decompressed_bytes_max,
             kept: RetainedRecords::default(),
-            together: Vec::with_capacity(LOOKED_UP_TOGETHER),
+            together: Vec::with_capacity(LOOKUP_GROUP_SIZE),
         }
     }
-    /// Decides what happens to the next batch. `is_last` means that it is the last batch of the new segment. An error says why the
-    /// batch cannot be read.
-    pub fn next(&mut self, batch: &Batch<'_>, is_last: bool) -> Result<Outcome, String> {
+    /// Decides whether compaction retains, rewrites or discards the next batch. `is_last` means that it is the last batch of the new segment, whose header preserves the segment's end offset. An error says why the batch cannot be read.
+    #[deprecated = "RN:pub:4393007:next:filter_batch"]
+    pub fn next(&mut self, batch: &Batch<'_>, is_last: bool) -> Result<BatchAction, String> {
         let header = &batch.header;
         let is_control = header.attributes.is_control();
-        let nothing_left = if is_control {
+        // True for a batch of an aborted transaction, and for a marker whose transaction has no batches left.
+        let has_no_live_records = if is_control {
             self.transactions.control(batch)
         } else {
             self.transactions.data(header)
         };
-        let nothing_left = match self.selection {
+        let has_no_live_records = match self.selection {
             // The key map does not cover this batch, so nothing is known about its keys.
-            Selection::Latest(map) if header.last_offset() >= map.end() => {
-                return Ok(Outcome::Verbatim);
+            RecordSelection::LatestPerKey(key_map) if header.last_offset() >= key_map.end() => {
+                return Ok(BatchAction::Retain);
             }
-            Selection::Offsets(_) if is_control => return Ok(Outcome::Verbatim),
-            Selection::Offsets(needed) => nothing_left || needed_count(header, needed) == 0,
-            Selection::Latest(_) => nothing_left,
+            RecordSelection::Offsets(_) if is_control => return Ok(BatchAction::Retain),
+            RecordSelection::Offsets(needed_offsets) => {
+                has_no_live_records || count_needed_offsets(header, needed_offsets) == 0
+            }
+            RecordSelection::LatestPerKey(_) => has_no_live_records,
         };
         let delete_horizon =
             header.attributes.has_delete_horizon().then_some(header.base_timestamp);
-        let kept_from = Offset(self.marks_kept_from.load(Ordering::Acquire));
-        let borders_epoch = self.borders_epoch(header, kept_from);
-        let is_needed_by_replica = borders_epoch || header.last_offset() >= kept_from;
+        let retained_from = Offset(self.marks_kept_from.load(Ordering::Acquire));
+        let borders_epoch = self.borders_epoch_change(header, retained_from);
+        let is_needed_by_replica = borders_epoch || header.last_offset() >= retained_from;
         let is_past_horizon =
             !is_needed_by_replica && delete_horizon.is_some_and(|horizon| horizon <= self.now);
-        let discard = nothing_left && (!is_control || is_past_horizon);
+        let discards_records = has_no_live_records && (!is_control || is_past_horizon);
         let keeps_header = is_last || borders_epoch || self.is_last_of_producer(header);
-        if discard || header.record_count == 0 {
+        if discards_records || header.record_count == 0 {
             return Ok(match (keeps_header, header.record_count) {
-                (false, _) => Outcome::Dropped,
-                (true, 0) => Outcome::Verbatim,
-                (true, _) => Outcome::Rewritten(without_records(header)?),
+                (false, _) => BatchAction::Discard,
+                (true, 0) => BatchAction::Retain,
+                (true, _) => BatchAction::Rewrite(encode_empty_batch(header)?),
             });
         }
-        if is_control && !(nothing_left && delete_horizon.is_none()) {
-            return Ok(Outcome::Verbatim);
+        // A marker is rewritten only to give it a delete horizon, once its transaction has no records left.
+        if is_control && !(has_no_live_records && delete_horizon.is_none()) {
+            return Ok(BatchAction::Retain);
         }
 
-        let section =
-            Section::of(batch, self.decompressed_bytes_max).map_err(|error| error.to_string())?;
-        self.select_records(batch, &section, !is_past_horizon)?;
+        let section = UncompressedRecords::of(batch, self.decompressed_bytes_max)
+            .map_err(|error| error.to_string())?;
+        let tombstones = if is_past_horizon { Tombstones::Discard } else { Tombstones::Retain };
+        self.select_records(batch, &section, tombstones)?;
         if self.kept.count == 0 {
             return Ok(if keeps_header {
-                Outcome::Rewritten(without_records(header)?)
+                BatchAction::Rewrite(encode_empty_batch(header)?)
             } else {
-                Outcome::Dropped
+                BatchAction::Discard
             });
         }
         if delete_horizon.is_none() && (self.kept.has_tombstone || is_control) {
-            return Ok(Outcome::Rewritten(self.with_horizon(header, &section)?));
+            return Ok(BatchAction::Rewrite(self.rewrite_with_delete_horizon(header, &section)?));
         }
         if self.kept.count == header.record_count {
-            return Ok(Outcome::Verbatim);
+            return Ok(BatchAction::Retain);
         }
-        Ok(Outcome::Rewritten(self.with_kept_records(header, &section)?))
+        Ok(BatchAction::Rewrite(self.rewrite_with_retained_records(header, &section)?))
     }
 
     /// Whether this batch begins or ends where the leader epoch changes, at `from` or later.
-    fn borders_epoch(&self, header: &BatchHeader, from: Offset) -> bool {
-        let is_change = |at: &Offset| *at >= from && self.epoch_changes.binary_search(at).is_ok();
+    fn borders_epoch_change(&self, header: &BatchHeader, from: Offset) -> bool {
+        let is_change =
+            |offset: &Offset| *offset >= from && self.epoch_changes.binary_search(offset).is_ok();
         [header.base_offset, header.next_offset()].iter().any(is_change)
     }
 
-    /// Whether this batch carries its producer's latest state, so that its header must stay even without records.
+    /// Whether this batch carries its producer's last sequence number or epoch, so that compaction must retain its header even without records.
     fn is_last_of_producer(&self, header: &BatchHeader) -> bool {
-        let last = header.producer_id.and_then(|producer| self.last_of.get(&producer));
-        match last {
+        let last_batch = header.producer_id.and_then(|producer| self.last_of.get(&producer));
+        match last_batch {
             Some((_, Some(offset))) => *offset == header.last_offset(),
-            // Only this marker preserves the producer's epoch.
+            // The producer has no data batch, so only a marker preserves its epoch.
             Some((epoch, None)) => {
                 header.attributes.is_control() && *epoch == header.producer_epoch
             }
@@ -218,97 +237,114 @@ impl<'a> Filter<'a> {
         }
     }
 
-    /// Collects in `self.kept` the records of the batch that stay. Tombstones stay only with `keep_tombstones`.
+    /// Collects in `self.retained` the records of the batch that survive compaction: those at the selected offsets, or the last record of each key. `section` has the batch's uncompressed records. Keys are looked up in groups, so that their slots in the key map can be prefetched together.
     fn select_records(
         &mut self,
         batch: &Batch<'_>,
         section: &[u8],
-        keep_tombstones: bool,
+        tombstones: Tombstones,
     ) -> Result<(), String> {
         let header = &batch.header;
         let is_control = header.attributes.is_control();
-        let map = match self.selection {
-            Selection::Latest(map) => Some(map),
-            Selection::Offsets(_) => None,
+        let key_map = match self.selection {
+            RecordSelection::LatestPerKey(key_map) => Some(key_map),
+            RecordSelection::Offsets(_) => None,
         };
         self.kept.clear();
         let mut records = batch.records(section);
-        let mut at = 0;
+        let mut record_start = 0;
         loop {
             self.together.clear();
-            while self.together.len() < LOOKED_UP_TOGETHER
+            while self.together.len() < LOOKUP_GROUP_SIZE
                 && let Some(record) = records.next()
             {
                 let record = record.map_err(|error| error.to_string())?;
-                let end = section.len() - records.rest().len();
-                let key = record.key.zip(map).filter(|_| !is_control);
-                self.together.push(Candidate {
-                    at: at..end,
+                let record_end = section.len() - records.rest().len();
+                let key = record.key.zip(key_map).filter(|_| !is_control);
+                self.together.push(CandidateRecord {
+                    byte_range: record_start..record_end,
                     offset: header.base_offset.plus(i64::from(record.offset_delta)),
                     timestamp: record.timestamp(header),
-                    is_tombstone: record.value.is_none() && map.is_some(),
-                    key: key.map(|(key, map)| map.hashed(key)),
+                    is_tombstone: record.value.is_none() && key_map.is_some(),
+                    key: key.map(|(key, key_map)| key_map.hashed(key)),
                 });
-                at = end;
+                record_start = record_end;
             }
 
             if self.together.is_empty() {
                 return Ok(());
             }
 
-            if let Some(map) = map {
-                map.fetch(self.together.iter().filter_map(|record| record.key));
+            if let Some(key_map) = key_map {
+                key_map.fetch(self.together.iter().filter_map(|record| record.key));
             }
             for record in &self.together {
-                let stays = match self.selection {
-                    Selection::Offsets(needed) => needed.contains(&record.offset),
-                    Selection::Latest(map) => {
-                        let is_latest = |key| map.get(key).is_none_or(|last| record.offset >= last);
+                let is_retained = match self.selection {
+                    RecordSelection::Offsets(needed_offsets) => {
+                        needed_offsets.contains(&record.offset)
+                    }
+                    RecordSelection::LatestPerKey(key_map) => {
+                        let is_latest = |key| {
+                            key_map.get(key).is_none_or(|last_offset| record.offset >= last_offset)
+                        };
                         is_control
                             || (record.key.is_some_and(is_latest)
-                                && (!record.is_tombstone || keep_tombstones))
+                                && (!record.is_tombstone || tombstones == Tombstones::Retain))
                     }
                 };
-                if stays {
+                if is_retained {
                     self.kept.push(record);
                 }
             }
         }
     }
 
-    fn level(&self, codec: Codec) -> Option<i32> {
+    /// The topic's compression level, if the topic uses `codec`. `None` means the codec's default.
+    fn compression_level(&self, codec: Codec) -> Option<i32> {
         match self.compression {
-            Compression::Codec(of_topic, level) if of_topic == codec => level,
+            Compression::Codec(topic_codec, level) if topic_codec == codec => level,
             Compression::Codec(..) | Compression::Producer => None,
         }
     }
 
-    fn max_timestamp(&self, header: &BatchHeader) -> Timestamp {
+    fn retained_max_timestamp(&self, header: &BatchHeader) -> Timestamp {
         match header.attributes.timestamp_type() {
             TimestampType::LogAppendTime => header.max_timestamp,
             TimestampType::CreateTime => self.kept.max_timestamp.unwrap_or(Timestamp::NONE),
         }
     }
 
-    /// Rebuilds the batch with only the records in `self.kept`, compressed with the same codec.
-    fn with_kept_records(&self, header: &BatchHeader, section: &[u8]) -> Result<Vec<u8>, String> {
+    /// Rebuilds the batch with only the records that compaction retains, compressed with the same codec. `section` has the batch's uncompressed records.
+    fn rewrite_with_retained_records(
+        &self,
+        header: &BatchHeader,
+        section: &[u8],
+    ) -> Result<Vec<u8>, String> {
         let mut records = Vec::with_capacity(section.len());
-        for (part, _) in &self.kept.parts {
-            records.extend_from_slice(section.get(part.clone()).unwrap_or_default());
+        for (byte_range, _) in &self.kept.byte_ranges {
+            records.extend_from_slice(section.get(byte_range.clone()).unwrap_or_default());
         }
-        let max_timestamp = self.max_timestamp(header);
+        let max_timestamp = self.retained_max_timestamp(header);
         let header = BatchHeader { record_count: self.kept.count, max_timestamp, ..*header };
         let codec = header.codec();
-        recompress_section(&Batch { header, bytes: &[] }, codec, self.level(codec), &records)
-            .map_err(|error| error.to_string())
+        recompress_section(
+            &Batch { header, bytes: &[] },
+            codec,
+            self.compression_level(codec),
+            &records,
+        )
+        .map_err(|error| error.to_string())
     }
 
-    /// Rewrites the batch with the delete horizon as its base timestamp. The records' timestamp
-    /// deltas then count from there.
-    fn with_horizon(&self, header: &BatchHeader, section: &[u8]) -> Result<Vec<u8>, String> {
+    /// Rebuilds the batch with the records that compaction retains, and with the delete horizon as its base timestamp (KIP-534). The records are encoded again, because their timestamp deltas count from there.
+    fn rewrite_with_delete_horizon(
+        &self,
+        header: &BatchHeader,
+        section: &[u8],
+    ) -> Result<Vec<u8>, String> {
         let codec = header.codec();
         let mut builder = BatchBuilder::new(codec)
-            .level(self.level(codec))
+            .level(self.compression_level(codec))
             .base_offset(header.base_offset)
             .leader_epoch(header.leader_epoch)
             .base_timestamp(self.horizon)
@@ -321,9 +357,9 @@ impl<'a> Filter<'a> {
         }
 
         builder = builder.attributes(header.attributes.with_delete_horizon(true));
-        for (part, count) in &self.kept.parts {
-            let part = section.get(part.clone()).unwrap_or_default();
-            for record in Records::new(part, *count) {
+        for (byte_range, count) in &self.kept.byte_ranges {
+            let record_bytes = section.get(byte_range.clone()).unwrap_or_default();
+            for record in Records::new(record_bytes, *count) {
                 let record = record.map_err(|error| error.to_string())?;
                 builder.push_record(record.timestamp(header), &record);
             }
@@ -332,8 +368,8 @@ impl<'a> Filter<'a> {
     }
 }
 
-/// The batch as a bare header, without records.
-fn without_records(header: &BatchHeader) -> Result<Vec<u8>, String> {
+/// Encodes the batch as a bare header without records, which preserves its offsets, sequence numbers and epochs.
+fn encode_empty_batch(header: &BatchHeader) -> Result<Vec<u8>, String> {
     let attributes = header.attributes.with_delete_horizon(false);
     let base_timestamp = Timestamp::NONE;
     let header = BatchHeader { record_count: 0, attributes, base_timestamp, ..*header };
@@ -344,9 +380,10 @@ fn without_records(header: &BatchHeader) -> Result<Vec<u8>, String> {
 /// A set of offsets.
 pub type OffsetSet = rangemap::RangeSet<Offset>;
 
-/// How many offsets of a batch are needed.
-pub(super) fn needed_count(header: &BatchHeader, needed: &OffsetSet) -> u64 {
+/// How many offsets of the batch are in `needed`.
+pub(super) fn count_needed_offsets(header: &BatchHeader, needed: &OffsetSet) -> u64 {
     let offsets = header.base_offset..header.next_offset();
-    let len = |part: &Range<Offset>| part.end.min(offsets.end) - part.start.max(offsets.start);
-    needed.overlapping(&offsets).map(len).sum::<i64>().unsigned_abs()
+    let overlap_len =
+        |range: &Range<Offset>| range.end.min(offsets.end) - range.start.max(offsets.start);
+    needed.overlapping(&offsets).map(overlap_len).sum::<i64>().unsigned_abs()
 }

@@ -10,172 +10,201 @@ use std::sync::atomic::AtomicI64;
 use parking_lot::Mutex;
 use records::{BatchHeader, Offset};
 
-use super::filter::{Filter, Selection, needed_count};
-use super::meter::Meter;
+use super::filter::{BatchFilter, RecordSelection, count_needed_offsets};
+use super::meter::IoMeter;
 use super::transactions::TransactionScan;
 use super::{Compacted, OffsetSet};
 use crate::error::{CompactionError, LogError};
 use crate::log::Log;
-use crate::pace::Pace;
-use crate::rescan::each_header;
+use crate::rescan::for_each_header;
 use crate::segment::Segment;
+use crate::throttle::Pace;
 
 /// A segment below this share of `segment.bytes` is merged with neighbours that are rewritten anyway.
 const SMALL_SEGMENT_DIVISOR: u64 = 16;
 
 /// The size of some segments, and about how much of it is needed.
 #[derive(Clone, Copy, Default)]
-struct Usage {
+struct SegmentUsage {
     bytes: u64,
     needed_bytes: u64,
 }
 
-impl Usage {
-    fn plus(self, other: Usage) -> Usage {
-        Usage {
+impl SegmentUsage {
+    fn plus(self, other: SegmentUsage) -> SegmentUsage {
+        SegmentUsage {
             bytes: self.bytes + other.bytes,
             needed_bytes: self.needed_bytes + other.needed_bytes,
         }
     }
 
+    /// Whether a rewrite would free more than half of the bytes.
     fn is_sparse(self) -> bool {
         self.bytes > 2 * self.needed_bytes
     }
 }
 
 impl Log {
-    /// Removes the records that are not `needed` from the sealed segments below `limit`, where that is worth it. The records of a
-    /// transaction stay until its marker is below `committed`.
+    /// Reclaims disk space by removing the records whose offsets are not in `needed_offsets` from the sealed segments below `limit`. Rewrites segments only where more than half of the bytes go. The records of a transaction stay until its marker is below `committed_end`.
+    #[deprecated = "RN:pub:5632850:free:remove_unneeded_records"]
     pub fn free(
         &self,
-        needed: &OffsetSet,
+        needed_offsets: &OffsetSet,
         limit: Offset,
-        committed: Offset,
-        pace: &dyn Pace,
+        committed_end: Offset,
+        throttle: &dyn Pace,
     ) -> Result<Compacted, CompactionError> {
-        let _one_at_a_time = self.compaction.running.lock();
-        self.check_open()?;
-        let freed = self.free_locked(needed, limit.min(self.durable_end()), committed, pace);
+        let _guard = self.compaction.run_lock.lock();
+        self.ensure_writable()?;
+        let result = self.remove_unneeded_locked(
+            needed_offsets,
+            limit.min(self.durable_end()),
+            committed_end,
+            throttle,
+        );
 
         // By now nothing holds on to the replaced segments.
-        self.fencing(self.remove_due())?;
-        freed
+        self.fence_dir_on_error(self.remove_expired_files())?;
+        result
     }
 
     /// The parts of `offsets` from which [`Log::free`] may have removed records since the log was opened.
     #[must_use]
+    #[deprecated = "RN:pub:4559866:freed_among:removed_ranges_in"]
     pub fn freed_among(&self, offsets: &Range<Offset>) -> Vec<Range<Offset>> {
-        let freed = self.compaction.freed.lock();
-        let clip = |part: &Range<Offset>| part.start.max(offsets.start)..part.end.min(offsets.end);
-        freed.overlapping(offsets).map(clip).collect()
+        let removed_offsets = self.compaction.removed_offsets.lock();
+        let clip =
+            |range: &Range<Offset>| range.start.max(offsets.start)..range.end.min(offsets.end);
+        removed_offsets.overlapping(offsets).map(clip).collect()
     }
 
-    fn free_locked(
+    /// Rewrites the sealed segments below `limit` that mostly hold records outside of `needed_offsets`, without those records. Stops before a transaction whose marker is not below `committed_end`. The caller holds the compaction's `run_lock`.
+    fn remove_unneeded_locked(
         &self,
-        needed: &OffsetSet,
+        needed_offsets: &OffsetSet,
         limit: Offset,
-        committed: Offset,
-        pace: &dyn Pace,
+        committed_end: Offset,
+        throttle: &dyn Pace,
     ) -> Result<Compacted, CompactionError> {
-        let all = self.segments.load_full();
+        let all_segments = self.segments.load_full();
         let log_start = self.log_start();
-        let sealed = all.len().saturating_sub(1);
-        let end = all.partition_point(|segment| segment.extent().next <= limit).min(sealed);
-        let begin = all.partition_point(|segment| segment.extent().next <= log_start).min(end);
-        let segments = &all[begin..end];
+        let sealed_count = all_segments.len().saturating_sub(1);
+        let end = all_segments
+            .partition_point(|segment| segment.extent().next <= limit)
+            .min(sealed_count);
+        let begin =
+            all_segments.partition_point(|segment| segment.extent().next <= log_start).min(end);
+        let segments = &all_segments[begin..end];
 
-        let changed = |error: LogError| self.unless_changed(&all, error.into());
-        let groups = self.sparse_groups(segments, needed).map_err(changed)?;
-        // The marker of an aborted transaction may be damaged.
+        let to_error =
+            |error: LogError| self.explain_by_segment_change(&all_segments, error.into());
+        let groups = self.group_sparse_segments(segments, needed_offsets).map_err(to_error)?;
+        // A log with quarantined records is left alone, because the marker of an aborted transaction may be among them.
         let has_damage = self.quarantine.load().is_some();
-        let mut done = Compacted { from: log_start, ..Compacted::default() };
+        let mut stats = Compacted { from: log_start, ..Compacted::default() };
         if groups.is_empty() || has_damage {
-            return Ok(done);
+            return Ok(stats);
         }
 
-        let TransactionScan { aborted, settled } =
-            self.scan_transactions(segments, &all[end..], committed).map_err(changed)?;
-        let settings = self.config();
-        let keep_all_marks = AtomicI64::new(0);
-        let mut meter = Meter { pace, waiting: 0, read: 0 };
+        let TransactionScan { aborted, settled: decided_end } = self
+            .scan_transactions(segments, &all_segments[end..], committed_end)
+            .map_err(to_error)?;
+        let config = self.config();
+        // A replica that is away may still need the transaction markers.
+        let retain_all_markers = AtomicI64::new(0);
+        let mut meter = IoMeter { throttle, unreported_bytes: 0, bytes_read: 0 };
 
         for group in groups {
             let (Some(first), Some(last)) = (group.first(), group.last()) else { continue };
             let offsets = first.base..last.extent().next;
-            if offsets.end > settled {
+            if offsets.end > decided_end {
                 break;
             }
-            self.compaction.freed.lock().extend(needed.gaps(&offsets));
+            self.compaction.removed_offsets.lock().extend(needed_offsets.gaps(&offsets));
 
-            let selection = Selection::Offsets(needed);
-            let mut filter = Filter::new(self, selection, &aborted, limit, &keep_all_marks);
+            let selection = RecordSelection::Offsets(needed_offsets);
+            let mut filter =
+                BatchFilter::new(self, selection, &aborted, limit, &retain_all_markers);
             let cleaned = self
-                .rewrite(group, &aborted, &mut filter, &settings, &mut meter)
-                .map_err(|error| self.unless_changed(group, error))?;
-            done.count(group, &cleaned);
-            done.end = offsets.end;
-            self.replace(group, &cleaned, &settings)?;
+                .rewrite_group(group, &aborted, &mut filter, &config, &mut meter)
+                .map_err(|error| self.explain_by_segment_change(group, error))?;
+            stats.add_group(group, &cleaned);
+            stats.end = offsets.end;
+            self.replace_segments(group, &cleaned, &config)?;
         }
-        Ok(Compacted { bytes_read: meter.read, ..done })
+        Ok(Compacted { bytes_read: meter.bytes_read, ..stats })
     }
 
-    /// The runs of segments that are worth rewriting. The needed records of each run fit into one segment.
-    fn sparse_groups<'a>(
+    /// Groups consecutive segments that are worth rewriting, because less than half of their bytes belong to `needed_offsets`. Small segments are merged with such neighbours. The needed records of each group fit into one segment.
+    fn group_sparse_segments<'a>(
         &self,
         segments: &'a [Arc<Segment>],
-        needed: &OffsetSet,
+        needed_offsets: &OffsetSet,
     ) -> Result<Vec<&'a [Arc<Segment>]>, LogError> {
         let segment_bytes = u64::from(self.config.load().segment_bytes);
-        let mut runs: Vec<(Range<usize>, Usage)> = Vec::new();
+        let mut groups: Vec<(Range<usize>, SegmentUsage)> = Vec::new();
 
         for (index, segment) in segments.iter().enumerate() {
-            let usage = self.usage_of(segment, needed)?;
+            let usage = self.estimate_usage(segment, needed_offsets)?;
             if !usage.is_sparse() && usage.bytes > segment_bytes / SMALL_SEGMENT_DIVISOR {
                 continue;
             }
-            match runs.last_mut() {
-                Some((run, sum))
-                    if run.end == index
-                        && sum.plus(usage).needed_bytes <= segment_bytes / 2
-                        && segment.extent().next - segments[run.start].base
+            match groups.last_mut() {
+                Some((indexes, group_usage))
+                    if indexes.end == index
+                        && group_usage.plus(usage).needed_bytes <= segment_bytes / 2
+                        && segment.extent().next - segments[indexes.start].base
                             <= i64::from(i32::MAX) =>
                 {
-                    run.end += 1;
-                    *sum = sum.plus(usage);
+                    indexes.end += 1;
+                    *group_usage = group_usage.plus(usage);
                 }
-                _ => runs.push((index..index + 1, usage)),
+                _ => groups.push((index..index + 1, usage)),
             }
         }
-        let sparse = runs.into_iter().filter(|(_, usage)| usage.is_sparse());
-        Ok(sparse.map(|(run, _)| &segments[run]).collect())
+        let sparse_groups = groups.into_iter().filter(|(_, usage)| usage.is_sparse());
+        Ok(sparse_groups.map(|(indexes, _)| &segments[indexes]).collect())
     }
 
-    /// Estimates a segment's usage from its batch headers. It reads nothing if all of the segment is needed.
-    fn usage_of(&self, segment: &Arc<Segment>, needed: &OffsetSet) -> Result<Usage, LogError> {
-        let extent = segment.extent();
-        let bytes = u64::from(extent.size);
+    /// Estimates from a segment's batch headers how many of its bytes belong to `needed_offsets`. A segment that is damaged, below the log start or needed as a whole counts as fully needed, and is not read.
+    fn estimate_usage(
+        &self,
+        segment: &Arc<Segment>,
+        needed_offsets: &OffsetSet,
+    ) -> Result<SegmentUsage, LogError> {
+        let segment_end = segment.extent();
+        let bytes = u64::from(segment_end.size);
         // Retention frees what lies below the log start, once the whole segment does.
-        let offsets = segment.base.max(self.log_start())..extent.next;
-        if offsets.is_empty() || segment.has_holes() || needed.gaps(&offsets).next().is_none() {
-            return Ok(Usage { bytes, needed_bytes: bytes });
+        let offsets = segment.base.max(self.log_start())..segment_end.next;
+        if offsets.is_empty()
+            || segment.has_holes()
+            || needed_offsets.gaps(&offsets).next().is_none()
+        {
+            return Ok(SegmentUsage { bytes, needed_bytes: bytes });
         }
 
-        let mut usage = Usage { bytes, needed_bytes: 0 };
+        let mut usage = SegmentUsage { bytes, needed_bytes: 0 };
         let segments = std::slice::from_ref(segment);
-        each_header(&*self.env.disk, &Mutex::default(), segments, segment.base, |_, header, _| {
-            usage.needed_bytes += needed_bytes(header, needed);
-            Ok(())
-        })?;
+        for_each_header(
+            &*self.env.disk,
+            &Mutex::default(),
+            segments,
+            segment.base,
+            |_, header, _| {
+                usage.needed_bytes += estimate_needed_bytes(header, needed_offsets);
+                Ok(())
+            },
+        )?;
         Ok(usage)
     }
 }
 
-/// About how many bytes of a batch stay, if its records are equally large.
-fn needed_bytes(header: &BatchHeader, needed: &OffsetSet) -> u64 {
+/// Estimates how many bytes of a batch belong to `needed_offsets`, assuming that its records are equally large. Transaction markers and empty batches count in full.
+fn estimate_needed_bytes(header: &BatchHeader, needed_offsets: &OffsetSet) -> u64 {
     let bytes = header.size_in_bytes() as u64;
-    let count = u64::from(header.record_count.unsigned_abs());
-    if count == 0 || header.attributes.is_control() {
+    let record_count = u64::from(header.record_count.unsigned_abs());
+    if record_count == 0 || header.attributes.is_control() {
         return bytes;
     }
-    bytes * needed_count(header, needed).min(count) / count
+    bytes * count_needed_offsets(header, needed_offsets).min(record_count) / record_count
 }

@@ -7,18 +7,19 @@ use siphasher::sip128::SipHasher13;
 
 /// The secret that the hash depends on.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Secret(pub u64, pub u64);
+pub(crate) struct HashSecret(pub u64, pub u64);
 
-impl Secret {
+impl HashSecret {
     /// Creates a secret from random bytes.
-    pub fn of(bytes: [u8; 16]) -> Secret {
+    #[deprecated = "RN:pub:5607277:of:from_bytes"]
+    pub fn of(bytes: [u8; 16]) -> HashSecret {
         let (low, high) = SipHasher13::new_with_key(&bytes).keys();
-        Secret(low, high)
+        HashSecret(low, high)
     }
 }
 
 /// SipHash-1-3 with 128 bits of output.
-pub(crate) fn hash(secret: Secret, key: &[u8]) -> (u64, u64) {
+pub(crate) fn hash(secret: HashSecret, key: &[u8]) -> (u64, u64) {
     let hash = SipHasher13::new_with_keys(secret.0, secret.1).hash(key);
     (hash.h1, hash.h2)
 }
@@ -30,7 +31,7 @@ mod tests {
     /// Key indexes store these bits.
     #[test]
     fn hashes_are_those_of_release_1_0_0() {
-        let secret = Secret::of(std::array::from_fn(|n| u8::try_from(n).unwrap()));
+        let secret = HashSecret::of(std::array::from_fn(|n| u8::try_from(n).unwrap()));
         let input: Vec<u8> = (0..40).collect();
         for (len, first, second) in [
             (0, 0xbea5_8827_b2bc_7ee7, 0x0130_30dd_6adb_62fd),

@@ -7,19 +7,18 @@
 //! provoke a collision.
 //!
 //! The map uses open addressing with linear probing, because adjacent slots share a cache line. Its
-//! size is fixed when it is created. The caller checks for room before it adds keys, and stops when
-//! there is none.
+//! size is fixed when it is created. The caller checks the capacity before it adds keys, and stops when the map is full.
 
 use records::Offset;
 
-use super::hash::{Secret, hash};
+use super::hash::{HashSecret, hash};
 
 /// Size of a slot, in bytes.
 pub(crate) const SLOT_BYTES: usize = 16;
 
 /// Number of keys that are looked up together (see [`KeyMap::fetch`]). Their slots fit into the L1
 /// cache.
-pub(crate) const LOOKED_UP_TOGETHER: usize = 256;
+pub(crate) const LOOKUP_GROUP_SIZE: usize = 256;
 
 /// The first three words are the hash. The fourth is the relative offset plus one, or 0 if the slot
 /// is free.
@@ -28,7 +27,7 @@ const _: () = assert!(size_of::<Slot>() == SLOT_BYTES);
 
 /// Limits the size of a map.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct MapSize {
+pub(crate) struct KeyMapLimits {
     pub bytes_max: usize,
     /// The share of slots that may be used.
     pub load_factor: f64,
@@ -37,143 +36,181 @@ pub(crate) struct MapSize {
 /// The part of a key's hash that is compared, and the slot at which the search starts.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct HashedKey {
-    place: usize,
-    words: [u32; 3],
+    home_slot: usize,
+    hash_words: [u32; 3],
 }
 
 /// The keys and their last offsets.
 #[derive(Debug)]
 pub(crate) struct KeyMap {
     slots: Vec<Slot>,
-    used: usize,
-    used_max: usize,
-    secret: Secret,
-    from: Offset,
+    key_count: usize,
+    key_capacity: usize,
+    secret: HashSecret,
+    start_offset: Offset,
     /// Every record before this offset has been added to the map.
-    end: Offset,
+    end_offset: Offset,
 }
 
 impl KeyMap {
-    /// Creates a map for the offsets from `from` up to `end` (exclusive). It has no more slots than
-    /// that many offsets need.
-    pub fn new(size: MapSize, secret: Secret, from: Offset, end: Offset) -> KeyMap {
-        let load = size.load_factor.clamp(0.01, 0.99);
-        let slots_max = (size.bytes_max / SLOT_BYTES).max(2);
-        let offsets = usize::try_from(end - from).unwrap_or(usize::MAX);
-        let slots = slots_for(offsets, load).min(slots_max);
-        KeyMap::with_slots(slots, used_max(slots, load), secret, from)
+    /// Creates a map for the offsets from `start_offset` up to `end_offset` (exclusive). It has no more slots than that many offsets need.
+    pub fn new(
+        limits: KeyMapLimits,
+        secret: HashSecret,
+        start_offset: Offset,
+        end_offset: Offset,
+    ) -> KeyMap {
+        let load_factor = limits.load_factor.clamp(0.01, 0.99);
+        let slots_max = (limits.bytes_max / SLOT_BYTES).max(2);
+        let offset_count = usize::try_from(end_offset - start_offset).unwrap_or(usize::MAX);
+        let slot_count = slots_for_keys(offset_count, load_factor).min(slots_max);
+        KeyMap::with_slots(
+            slot_count,
+            capacity_for_slots(slot_count, load_factor),
+            secret,
+            start_offset,
+        )
     }
 
-    fn with_slots(slots: usize, used_max: usize, secret: Secret, from: Offset) -> KeyMap {
-        KeyMap { slots: vec![[0; 4]; slots], used: 0, used_max, secret, from, end: from }
+    /// An empty map for the offsets from `start_offset` on.
+    fn with_slots(
+        slot_count: usize,
+        key_capacity: usize,
+        secret: HashSecret,
+        start_offset: Offset,
+    ) -> KeyMap {
+        KeyMap {
+            slots: vec![[0; 4]; slot_count],
+            key_count: 0,
+            key_capacity,
+            secret,
+            start_offset,
+            end_offset: start_offset,
+        }
     }
 
-    /// Whether `keys` more keys fit, the last of them at offset `last`. An empty map grows if
-    /// necessary: at least one batch must fit, or compaction would never make progress. No key fits
-    /// if `last` is too far from the start of the map for 32 bits.
-    pub fn make_room(&mut self, keys: usize, last: Offset) -> bool {
-        if u32::try_from(last - self.from).map_or(true, |relative| relative == u32::MAX) {
+    /// Whether `new_keys` more keys fit, the last of them at `last_offset`. An empty map grows if necessary: at least one batch must fit, or compaction would never make progress. No key fits if `last_offset` is too far from the start of the map, because slots store 32-bit relative offsets.
+    #[deprecated = "RN:pub:8671501:make_room:try_reserve"]
+    pub fn make_room(&mut self, new_keys: usize, last_offset: Offset) -> bool {
+        if u32::try_from(last_offset - self.start_offset)
+            .map_or(true, |relative| relative == u32::MAX)
+        {
             return false;
         }
-        if self.used + keys <= self.used_max {
+        if self.key_count + new_keys <= self.key_capacity {
             return true;
         }
-        if self.used > 0 {
+        if self.key_count > 0 {
             return false;
         }
 
-        let slots = slots_for(keys, 0.5);
-        let end = self.end;
-        *self = KeyMap { end, ..KeyMap::with_slots(slots, keys, self.secret, self.from) };
+        let slot_count = slots_for_keys(new_keys, 0.5);
+        let end_offset = self.end_offset;
+        *self = KeyMap {
+            end_offset,
+            ..KeyMap::with_slots(slot_count, new_keys, self.secret, self.start_offset)
+        };
         true
     }
 
     /// Hashes a key. The result is valid until the next call to [`KeyMap::make_room`].
+    #[deprecated = "RN:pub:1810647:hashed:hash_key"]
     pub fn hashed(&self, key: &[u8]) -> HashedKey {
         let (first, second) = hash(self.secret, key);
-        let words = [low(first), low(first >> 32), low(second)];
-        HashedKey { place: place_of(first, self.slots.len()), words }
+        let words = [low_32_bits(first), low_32_bits(first >> 32), low_32_bits(second)];
+        HashedKey { home_slot: home_slot_of(first, self.slots.len()), hash_words: words }
     }
 
     /// Loads the slots of several keys into the cache at once. Without this, every lookup would
     /// wait for memory, which is most of the cost of a map that is larger than the caches.
+    #[deprecated = "RN:pub:9709280:fetch:prefetch_slots"]
     pub fn fetch(&self, keys: impl Iterator<Item = HashedKey>) {
-        let slots = keys.filter_map(|key| self.slots.get(key.place));
+        let slots = keys.filter_map(|key| self.slots.get(key.home_slot));
         std::hint::black_box(slots.fold(0, |all, slot| all ^ slot[3]));
     }
 
-    /// Notes that the last record of `key` so far is at `offset`.
+    /// Records that the last record of `key` so far is at `offset`.
     pub fn put(&mut self, key: HashedKey, offset: Offset) {
-        let Ok(relative) = u32::try_from(offset - self.from) else { return };
-        let Some(at) = self.find(key) else { return };
-        let Some(slot) = self.slots.get_mut(at) else { return };
-        self.used += usize::from(slot[3] == 0);
-        let [first, second, third] = key.words;
-        *slot = [first, second, third, relative.saturating_add(1)];
+        let Ok(relative_offset) = u32::try_from(offset - self.start_offset) else { return };
+        let Some(slot_index) = self.find_slot(key) else { return };
+        let Some(slot) = self.slots.get_mut(slot_index) else { return };
+        // The last word of a slot is the relative offset plus one, or 0 if the slot is free.
+        self.key_count += usize::from(slot[3] == 0);
+        let [first, second, third] = key.hash_words;
+        *slot = [first, second, third, relative_offset.saturating_add(1)];
     }
 
     /// The offset of the key's last record, if the key was added.
     pub fn get(&self, key: HashedKey) -> Option<Offset> {
-        let [.., relative] = *self.slots.get(self.find(key)?)?;
+        let [.., relative] = *self.slots.get(self.find_slot(key)?)?;
         let relative = relative.checked_sub(1)?;
-        Some(self.from.plus(i64::from(relative)))
+        Some(self.start_offset.plus(i64::from(relative)))
     }
 
-    /// Notes that everything before `end` was added.
+    /// Records that all keys before `end` were added.
+    #[deprecated = "RN:pub:1669834:entered:advance_end_offset"]
     pub fn entered(&mut self, end: Offset) {
-        self.end = self.end.max(end);
+        self.end_offset = self.end_offset.max(end);
     }
 
     /// Every record before this offset was added. The map knows nothing about later records.
+    #[deprecated = "RN:pub:2274312:end:end_offset"]
     pub fn end(&self) -> Offset {
-        self.end
+        self.end_offset
     }
 
     /// The number of keys.
     pub fn len(&self) -> usize {
-        self.used
+        self.key_count
     }
 
-    /// The index of the slot that holds the key, or of the free slot where it belongs.
-    fn find(&self, HashedKey { place, words }: HashedKey) -> Option<usize> {
+    /// Finds by linear probing the index of the slot that holds the key, or of the free slot where it belongs. A slot has three words of the hash, and a fourth that is 0 if the slot is free.
+    fn find_slot(&self, HashedKey { home_slot, hash_words }: HashedKey) -> Option<usize> {
         let is_match_or_free = |(_, slot): &(usize, &Slot)| {
-            slot[3] == 0 || (slot[0] == words[0] && slot[1] == words[1] && slot[2] == words[2])
+            slot[3] == 0
+                || (slot[0] == hash_words[0]
+                    && slot[1] == hash_words[1]
+                    && slot[2] == hash_words[2])
         };
-        let (before, after) = self.slots.split_at_checked(place)?;
-        let found = after.iter().enumerate().find(is_match_or_free).map(|(at, _)| at + place);
-        found.or_else(|| before.iter().enumerate().find(is_match_or_free).map(|(at, _)| at))
+        let (before, after) = self.slots.split_at_checked(home_slot)?;
+        let slot_index =
+            after.iter().enumerate().find(is_match_or_free).map(|(index, _)| index + home_slot);
+        slot_index
+            .or_else(|| before.iter().enumerate().find(is_match_or_free).map(|(index, _)| index))
     }
 }
 
-fn low(bits: u64) -> u32 {
+fn low_32_bits(bits: u64) -> u32 {
     u32::try_from(bits & u64::from(u32::MAX)).unwrap_or_default()
 }
 
 /// Maps the hash evenly to the slots, by its upper bits.
-fn place_of(hash: u64, slots: usize) -> usize {
+fn home_slot_of(hash: u64, slots: usize) -> usize {
     let slots = u128::try_from(slots).unwrap_or_default();
     usize::try_from((u128::from(hash) * slots) >> 64).unwrap_or_default()
 }
 
+/// How many keys a table with this many slots may hold.
 #[expect(
     clippy::cast_precision_loss,
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
     reason = "a fraction of a slot count needs no more precision than a float has"
 )]
-fn used_max(slots: usize, load: f64) -> usize {
+fn capacity_for_slots(slots: usize, load_factor: f64) -> usize {
     // One slot stays free, so that every search ends.
-    ((slots as f64 * load) as usize).clamp(1, slots.saturating_sub(1).max(1))
+    ((slots as f64 * load_factor) as usize).clamp(1, slots.saturating_sub(1).max(1))
 }
 
+/// How many slots a table needs for this many keys.
 #[expect(
     clippy::cast_precision_loss,
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
     reason = "a fraction of a slot count needs no more precision than a float has"
 )]
-fn slots_for(keys: usize, load: f64) -> usize {
-    ((keys as f64 / load) as usize).saturating_add(2)
+fn slots_for_keys(keys: usize, load_factor: f64) -> usize {
+    ((keys as f64 / load_factor) as usize).saturating_add(2)
 }
 
 #[cfg(test)]
@@ -182,11 +219,11 @@ mod tests {
 
     use super::*;
 
-    const SECRET: Secret = Secret(1, 2);
+    const SECRET: HashSecret = HashSecret(1, 2);
 
     #[test]
     fn the_last_offset_of_each_key_is_found() {
-        let size = MapSize { bytes_max: 1 << 20, load_factor: 0.9 };
+        let size = KeyMapLimits { bytes_max: 1 << 20, load_factor: 0.9 };
         let mut map = KeyMap::new(size, SECRET, Offset(1000), Offset(50_000));
         let mut model = BTreeMap::new();
         for n in 0..40_000_i64 {
@@ -206,7 +243,7 @@ mod tests {
 
     #[test]
     fn a_full_map_says_so_and_still_finds() {
-        let size = MapSize { bytes_max: 100 * SLOT_BYTES, load_factor: 0.9 };
+        let size = KeyMapLimits { bytes_max: 100 * SLOT_BYTES, load_factor: 0.9 };
         let mut map = KeyMap::new(size, SECRET, Offset(0), Offset(1_000_000));
         let mut entered = 0_i64;
         while map.make_room(1, Offset(entered)) {
@@ -223,7 +260,7 @@ mod tests {
 
     #[test]
     fn one_batch_always_fits_and_the_offsets_have_a_limit() {
-        let size = MapSize { bytes_max: 1, load_factor: 0.9 };
+        let size = KeyMapLimits { bytes_max: 1, load_factor: 0.9 };
         let mut map = KeyMap::new(size, SECRET, Offset(0), Offset(1_000_000));
         assert!(map.make_room(5000, Offset(4999)));
         for n in 0..5000_i64 {
@@ -232,7 +269,7 @@ mod tests {
         assert_eq!(map.get(map.hashed(&77_i64.to_be_bytes())), Some(Offset(77)));
         assert!(!map.make_room(1, Offset(5000)), "only the first batch may exceed the limit");
 
-        let size = MapSize { bytes_max: 1 << 20, load_factor: 0.9 };
+        let size = KeyMapLimits { bytes_max: 1 << 20, load_factor: 0.9 };
         let mut map = KeyMap::new(size, SECRET, Offset(5), Offset(1 << 40));
         assert!(map.make_room(1, Offset(5 + i64::from(u32::MAX) - 1)));
         assert!(!map.make_room(1, Offset(5 + i64::from(u32::MAX))));

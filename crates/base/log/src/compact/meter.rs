@@ -1,31 +1,31 @@
-//! Counts the bytes that a compaction reads and writes, and reports them to its pace.
+//! Counts the bytes that a compaction reads and writes, and reports them to its throttle.
 
 use crate::error::CompactionError;
-use crate::pace::Pace;
+use crate::throttle::Pace;
 
 /// How many bytes are processed between two calls of [`Pace::spent`].
 const STEP_BYTES: u64 = 256 << 10;
 
 /// Counts bytes and reports them to [`Pace::spent`].
-pub(crate) struct Meter<'a> {
-    pub(super) pace: &'a dyn Pace,
-    pub(super) waiting: u64,
-    pub(super) read: u64,
+pub(crate) struct IoMeter<'a> {
+    pub(super) throttle: &'a dyn Pace,
+    pub(super) unreported_bytes: u64,
+    pub(super) bytes_read: u64,
 }
 
-impl Meter<'_> {
-    pub(super) fn read(&mut self, bytes: usize) -> Result<(), CompactionError> {
-        self.read += bytes as u64;
-        self.spent(bytes)
+impl IoMeter<'_> {
+    pub(super) fn count_read(&mut self, bytes: usize) -> Result<(), CompactionError> {
+        self.bytes_read += bytes as u64;
+        self.count_io(bytes)
     }
 
-    /// Counts `bytes` of I/O, and reports to the pace once `STEP_BYTES` have accumulated. Fails if the pace stops the compaction.
-    pub(super) fn spent(&mut self, bytes: usize) -> Result<(), CompactionError> {
-        self.waiting += bytes as u64;
-        if self.waiting < STEP_BYTES {
+    /// Counts `bytes` of a compaction's I/O, and reports to the throttle, which may sleep, once `STEP_BYTES` have accumulated. Fails if the throttle stops the compaction.
+    pub(super) fn count_io(&mut self, bytes: usize) -> Result<(), CompactionError> {
+        self.unreported_bytes += bytes as u64;
+        if self.unreported_bytes < STEP_BYTES {
             return Ok(());
         }
-        if self.pace.spent(std::mem::take(&mut self.waiting)) {
+        if self.throttle.spent(std::mem::take(&mut self.unreported_bytes)) {
             Ok(())
         } else {
             Err(CompactionError::Stopped)

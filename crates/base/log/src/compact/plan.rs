@@ -10,13 +10,14 @@ use crate::config::LogConfig;
 use crate::error::LogError;
 use crate::index::TIME_ENTRY_LEN;
 use crate::log::Log;
-use crate::segment::{Segment, first_timestamp};
+use crate::segment::{Segment, read_first_timestamp};
 
 /// The minimum size of a batch. Relevant if every batch gets an index entry.
 const BATCH_BYTES_MIN: u32 = 61;
 
 /// The part of a log that can be compacted.
 #[derive(Clone, Copy, Debug, PartialEq)]
+#[deprecated = "RN:pub:9891759:Cleanable:CleanableRange"]
 pub struct Cleanable {
     /// Everything before this offset is already compacted.
     pub first_dirty: Offset,
@@ -35,8 +36,8 @@ impl Cleanable {
     #[must_use]
     #[expect(clippy::cast_precision_loss, reason = "a ratio needs no more precision")]
     pub fn dirty_ratio(&self) -> f64 {
-        let all = self.clean_bytes + self.dirty_bytes;
-        if all == 0 { 0.0 } else { self.dirty_bytes as f64 / all as f64 }
+        let total_bytes = self.clean_bytes + self.dirty_bytes;
+        if total_bytes == 0 { 0.0 } else { self.dirty_bytes as f64 / total_bytes as f64 }
     }
 
     /// Whether the log should be compacted, given `min.cleanable.dirty.ratio`.
@@ -47,21 +48,24 @@ impl Cleanable {
 }
 
 impl Log {
-    /// Determines what can be compacted below `limit`, the high watermark.
+    /// Determines which sealed segments can be compacted below `limit`, the high watermark, and how many of their bytes are dirty. The range also ends at the durable end, at the first open transaction, and at the first segment within `min.compaction.lag.ms`.
+    #[deprecated = "RN:pub:6271193:cleanable:cleanable_range"]
     pub fn cleanable(&self, limit: Offset) -> Result<Cleanable, LogError> {
         let config = self.config.load();
-        let now = self.env.clock.wall_ms();
+        let now_ms = self.env.clock.wall_ms();
         let log_start = self.log_start();
         let segments = self.segments.load_full();
         let Some((active, sealed)) = segments.split_last() else { return Err(LogError::Closed) };
 
-        let is_repaired = self.has_skipped_damage() && !sealed.iter().any(|it| it.has_holes());
+        // An earlier compaction skipped a damaged segment. Once that is repaired, the whole log counts as dirty again.
+        let is_repaired =
+            self.has_skipped_damage() && !sealed.iter().any(|segment| segment.has_holes());
         let cleaned_end = self.cleaned_end().filter(|end| *end <= self.log_end() && !is_repaired);
         let first_dirty = cleaned_end.unwrap_or(log_start).max(log_start);
         let open_transaction = self.first_open_transaction().unwrap_or(Offset::MAX);
-        let bound = limit.min(self.durable_end()).min(open_transaction).min(active.base);
+        let offset_limit = limit.min(self.durable_end()).min(open_transaction).min(active.base);
 
-        let mut plan = Cleanable {
+        let mut cleanable = Cleanable {
             first_dirty,
             first_uncleanable: first_dirty,
             clean_bytes: 0,
@@ -69,82 +73,93 @@ impl Log {
             is_overdue: false,
         };
         for segment in sealed {
-            let extent = segment.extent();
-            let size = u64::from(extent.size);
-            if extent.next <= log_start {
+            let segment_end = segment.extent();
+            let size = u64::from(segment_end.size);
+            if segment_end.next <= log_start {
                 continue;
             }
-            if extent.next <= first_dirty {
-                plan.clean_bytes += size;
+            if segment_end.next <= first_dirty {
+                cleanable.clean_bytes += size;
                 continue;
             }
 
-            if extent.next > bound
-                || self.is_too_young(segment, config.min_compaction_lag_ms, now)?
+            if segment_end.next > offset_limit
+                || self.is_within_min_lag(segment, config.min_compaction_lag_ms, now_ms)?
             {
                 break;
             }
 
-            plan.first_uncleanable = extent.next;
-            plan.dirty_bytes += size;
-            if !plan.is_overdue && config.max_compaction_lag_ms < i64::MAX.unsigned_abs() {
-                plan.is_overdue = self.is_overdue(segment, config.max_compaction_lag_ms, now)?;
+            cleanable.first_uncleanable = segment_end.next;
+            cleanable.dirty_bytes += size;
+            if !cleanable.is_overdue && config.max_compaction_lag_ms < i64::MAX.unsigned_abs() {
+                cleanable.is_overdue =
+                    self.exceeds_max_lag(segment, config.max_compaction_lag_ms, now_ms)?;
             }
         }
-        Ok(plan)
+        Ok(cleanable)
     }
 
-    // These two do not use `self.warm`, because nobody is reading these segments.
-    fn is_too_young(&self, segment: &Segment, lag_ms: u64, now: i64) -> Result<bool, LogError> {
+    /// Whether the newest record of the segment is younger than `lag_ms`, so that the segment may not be compacted yet. Uses a temporary cache, because no consumer is reading the segment.
+    fn is_within_min_lag(
+        &self,
+        segment: &Segment,
+        lag_ms: u64,
+        now_ms: i64,
+    ) -> Result<bool, LogError> {
         if lag_ms == 0 {
             return Ok(false);
         }
         let newest = segment.newest(&*self.env.disk, &Mutex::default())?;
         let lag = i64::try_from(lag_ms).unwrap_or(i64::MAX);
-        Ok(newest.0 > now.saturating_sub(lag))
+        Ok(newest.0 > now_ms.saturating_sub(lag))
     }
 
-    /// Whether the first record of the segment is older than `lag_ms`. Without a first timestamp, uses the segment's newest time.
-    fn is_overdue(&self, segment: &Segment, lag_ms: u64, now: i64) -> Result<bool, LogError> {
+    /// Whether the first record of the segment is older than `lag_ms`, so that compaction is overdue. Without a first timestamp, uses the segment's newest time. Uses a temporary cache, because no consumer is reading the segment.
+    fn exceeds_max_lag(
+        &self,
+        segment: &Segment,
+        lag_ms: u64,
+        now_ms: i64,
+    ) -> Result<bool, LogError> {
         let file = segment.file(&*self.env.disk, &Mutex::default())?;
-        let oldest = match first_timestamp(&*file, segment)? {
-            Some(first) => first,
+        let oldest = match read_first_timestamp(&*file, segment)? {
+            Some(timestamp) => timestamp,
             None => segment.newest(&*self.env.disk, &Mutex::default())?,
         };
         let lag = i64::try_from(lag_ms).unwrap_or(i64::MAX);
-        Ok(oldest.0 < now.saturating_sub(lag))
+        Ok(oldest.0 < now_ms.saturating_sub(lag))
     }
 }
 
-/// Groups the segments with records before `end` so that each group fits into one segment. A
-/// damaged segment gets its own group.
-pub(crate) fn groups<'a>(
+/// Groups the consecutive segments with records before the offset `end`, so that compaction can merge each group into one segment. A group respects the limits on segment size, index size and relative offsets. A damaged segment gets its own group.
+pub(crate) fn group_segments_by_size<'a>(
     segments: &'a [Arc<Segment>],
     end: Offset,
     config: &LogConfig,
 ) -> Vec<&'a [Arc<Segment>]> {
     let count = segments.partition_point(|segment| segment.base < end);
-    let mut rest = segments.get(..count).unwrap_or_default();
+    let mut remaining = segments.get(..count).unwrap_or_default();
     let mut groups = Vec::new();
-    while let Some(first) = rest.first() {
-        let mut bytes: u64 = 0;
+    while let Some(first) = remaining.first() {
+        let mut group_bytes: u64 = 0;
         let fits = |segment: &&Arc<Segment>| {
             if segment.has_holes() {
                 return false;
             }
-            let extent = segment.extent();
-            bytes += u64::from(extent.size);
-            let entries = bytes / u64::from(config.index_interval_bytes.max(BATCH_BYTES_MIN)) + 2;
-            let index_bytes = entries * u64::try_from(TIME_ENTRY_LEN).unwrap_or(u64::MAX);
-            bytes <= u64::from(config.segment_bytes)
+            let segment_end = segment.extent();
+            group_bytes += u64::from(segment_end.size);
+            let index_entries =
+                group_bytes / u64::from(config.index_interval_bytes.max(BATCH_BYTES_MIN)) + 2;
+            let index_bytes = index_entries * u64::try_from(TIME_ENTRY_LEN).unwrap_or(u64::MAX);
+            group_bytes <= u64::from(config.segment_bytes)
                 && index_bytes <= u64::from(config.segment_index_bytes)
-                && extent.next - first.base <= i64::from(i32::MAX)
+                && segment_end.next - first.base <= i64::from(i32::MAX)
         };
 
-        let len = rest.iter().take_while(fits).count().max(1);
-        let (group, after) = rest.split_at(len);
+        let group_len = remaining.iter().take_while(fits).count().max(1);
+        let (group, after_group) = remaining.split_at(group_len);
         groups.push(group);
-        rest = after;
+        remaining = after_group;
     }
     groups
 }

@@ -14,16 +14,16 @@ use env::{Disk, File};
 use parking_lot::Mutex;
 use records::{BatchHeader, Offset};
 
-use super::filter::{Filter, Outcome};
-use super::meter::Meter;
+use super::filter::{BatchAction, BatchFilter};
+use super::meter::IoMeter;
 use crate::config::LogConfig;
 use crate::error::{CompactionError, LogError};
 use crate::files;
-use crate::index::Index;
+use crate::index::SegmentIndex;
 use crate::log::Log;
 use crate::names;
-use crate::segment::{BatchSummary, Extent, Segment, SegmentCache};
-use crate::transactions::aborted::{Entry, IndexFile};
+use crate::segment::{BatchSummary, Segment, SegmentCache, SegmentEnd};
+use crate::transactions::aborted::{TxnIndexEntry, TxnIndexFile};
 
 /// The size of the buffer. A full buffer is written and synced.
 const WRITE_BYTES: usize = 256 << 10;
@@ -32,27 +32,31 @@ const WRITE_BYTES: usize = 256 << 10;
 /// yet.
 #[derive(Debug)]
 pub(crate) struct CleanedSegment {
+    #[deprecated = "RN:pub:4021289:base:base_offset"]
     pub base: Offset,
+    #[deprecated = "RN:pub:3175066:log:log_path"]
     pub log: PathBuf,
-    pub extent: Extent,
-    pub index: Arc<Index>,
+    #[deprecated = "RN:pub:3628085:extent:segment_end"]
+    pub extent: SegmentEnd,
+    pub index: Arc<SegmentIndex>,
     /// The aborted transactions whose markers are in the new segment. Their records are gone, except
     /// those that the key map did not reach, and those that readers have just found in the old
     /// segments.
-    pub aborted: Arc<Vec<Entry>>,
+    pub aborted: Arc<Vec<TxnIndexEntry>>,
     /// The current and final names of the index files.
+    #[deprecated = "RN:pub:7705236:beside:index_renames"]
     pub beside: Vec<(PathBuf, PathBuf)>,
 }
 
 impl Log {
-    /// Writes the remaining records of `group`, a list of consecutive segments.
-    pub(super) fn rewrite(
+    /// Writes the records of `group`, a list of consecutive segments, that pass `filter` to one new segment with its indexes. The files are durable, but keep the suffix `.cleaned` until they replace the old ones. Removes them after an error.
+    pub(super) fn rewrite_group(
         &self,
         group: &[Arc<Segment>],
-        aborted: &[Entry],
-        filter: &mut Filter<'_>,
+        aborted: &[TxnIndexEntry],
+        filter: &mut BatchFilter<'_>,
         config: &LogConfig,
-        meter: &mut Meter<'_>,
+        meter: &mut IoMeter<'_>,
     ) -> Result<CleanedSegment, CompactionError> {
         let Some((first, last)) = group.first().zip(group.last()) else {
             return Err(CompactionError::Changed);
@@ -60,70 +64,73 @@ impl Log {
 
         let disk = &*self.env.disk;
         let path = cleaned_path(&self.dir, first.base, names::LOG);
-        let next = last.extent().next;
-        let ends_in_group = |entry: &&Entry| (first.base..next).contains(&entry.transaction.last);
-        let mut aborted: Vec<Entry> = aborted.iter().filter(ends_in_group).copied().collect();
+        let end_offset = last.extent().next;
+        let ends_in_group =
+            |entry: &&TxnIndexEntry| (first.base..end_offset).contains(&entry.transaction.last);
+        let mut aborted: Vec<TxnIndexEntry> =
+            aborted.iter().filter(ends_in_group).copied().collect();
         aborted.sort_by_key(|entry| entry.transaction.last);
 
-        let result = self
-            .rewrite_to(&path, group, filter, config, meter)
-            .and_then(|built| Ok(finish(disk, &self.dir, &path, built, next, aborted)?));
+        let result =
+            self.write_filtered_batches(&path, group, filter, config, meter).and_then(|output| {
+                Ok(finish_cleaned_segment(disk, &self.dir, &path, output, end_offset, aborted)?)
+            });
         if result.is_err() {
-            for kind in [names::LOG, names::INDEX, names::TIME_INDEX, names::TXN_INDEX] {
+            for extension in [names::LOG, names::INDEX, names::TIME_INDEX, names::TXN_INDEX] {
                 // The next start removes what is left.
-                let _ = files::remove(disk, &cleaned_path(&self.dir, first.base, kind));
+                let _ = files::remove(disk, &cleaned_path(&self.dir, first.base, extension));
             }
         }
         result
     }
 
-    /// Passes every batch of `group` through the filter, and writes the result to a new file at `path`. The last bytes stay buffered
-    /// until [`finish`].
-    fn rewrite_to(
+    /// Passes every batch of the segments in `group` through the compaction filter, and writes the result to a new file at `path`. The last bytes stay buffered until [`finish_cleaned_segment`].
+    fn write_filtered_batches(
         &self,
         path: &Path,
         group: &[Arc<Segment>],
-        filter: &mut Filter<'_>,
+        filter: &mut BatchFilter<'_>,
         config: &LogConfig,
-        meter: &mut Meter<'_>,
-    ) -> Result<Output, CompactionError> {
+        meter: &mut IoMeter<'_>,
+    ) -> Result<CleanedSegmentWriter, CompactionError> {
         let disk = &*self.env.disk;
-        let warm = Mutex::new(SegmentCache::default());
-        let base = group.first().map_or(Offset::ZERO, |first| first.base);
-        let mut output = Output::create(disk, path, base, config.index_interval_bytes)?;
-        for (at, segment) in group.iter().enumerate() {
-            let extent = segment.extent();
-            let old = segment.path();
-            let file = segment.file(disk, &warm)?;
+        let cache = Mutex::new(SegmentCache::default());
+        let base_offset = group.first().map_or(Offset::ZERO, |first| first.base);
+        let mut output =
+            CleanedSegmentWriter::create(disk, path, base_offset, config.index_interval_bytes)?;
+        for (index, segment) in group.iter().enumerate() {
+            let segment_end = segment.extent();
+            let source_path = segment.path();
+            let file = segment.file(disk, &cache)?;
             output.modified_ms = output.modified_ms.max(file.modified_ms().unwrap_or(0));
 
-            let is_last_segment = at + 1 == group.len();
-            let mut walk = segment.batches(&*file, 0, extent.size);
-            let mut offset = segment.base;
+            let is_last_segment = index + 1 == group.len();
+            let mut walk = segment.batches(&*file, 0, segment_end.size);
+            let mut previous_end = segment.base;
             while let Some((position, batch)) =
-                walk.next().map_err(|error| error.in_file(&old, offset))?
+                walk.next().map_err(|error| error.in_file(&source_path, previous_end))?
             {
                 let header = batch.header;
-                check_base_offset(segment, &header, position, offset)?;
-                offset = header.next_offset();
+                check_base_offset(segment, &header, position, previous_end)?;
+                previous_end = header.next_offset();
                 let size = header.size_in_bytes();
-                meter.read(size)?;
+                meter.count_read(size)?;
 
-                let end = u64::from(position) + size as u64;
-                let is_last = is_last_segment && end == u64::from(extent.size);
-                let outcome = filter.next(&batch, is_last).map_err(|what| LogError::Damaged {
-                    path: old.clone(),
+                let end_position = u64::from(position) + size as u64;
+                let is_last = is_last_segment && end_position == u64::from(segment_end.size);
+                let action = filter.next(&batch, is_last).map_err(|what| LogError::Damaged {
+                    path: source_path.clone(),
                     position: u64::from(position),
                     offset: header.base_offset,
                     what,
                 })?;
 
-                let written = match &outcome {
-                    Outcome::Verbatim => output.push(batch.bytes)?,
-                    Outcome::Rewritten(bytes) => output.push(bytes)?,
-                    Outcome::Dropped => 0,
+                let bytes_written = match &action {
+                    BatchAction::Retain => output.append_batch(batch.bytes)?,
+                    BatchAction::Rewrite(bytes) => output.append_batch(bytes)?,
+                    BatchAction::Discard => 0,
                 };
-                meter.spent(written)?;
+                meter.count_io(bytes_written)?;
             }
         }
         Ok(output)
@@ -131,63 +138,63 @@ impl Log {
 }
 
 /// The new file.
-struct Output {
+struct CleanedSegmentWriter {
     path: PathBuf,
     file: Arc<dyn File>,
     /// Collects the index entries and counts the bytes.
     segment: Segment,
-    interval: u32,
+    index_interval_bytes: u32,
     buffer: Vec<u8>,
-    written: u64,
+    bytes_written: u64,
     /// The latest modification time of the replaced segments.
     modified_ms: i64,
 }
 
-impl Output {
-    /// Creates an empty file at `path` for a compacted segment that begins at `base`.
+impl CleanedSegmentWriter {
+    /// Creates an empty file at `path` for a compacted segment that begins at `base_offset`.
     fn create(
         disk: &dyn Disk,
         path: &Path,
-        base: Offset,
-        interval: u32,
-    ) -> Result<Output, LogError> {
+        base_offset: Offset,
+        index_interval_bytes: u32,
+    ) -> Result<CleanedSegmentWriter, LogError> {
         // An earlier run may have left a file behind.
         files::remove(disk, path)?;
         let file = disk
             .open(path, OpenMode::CreateNew)
             .map_err(|error| LogError::io(path, "create", error))?;
-        Ok(Output {
+        Ok(CleanedSegmentWriter {
             path: path.to_owned(),
-            segment: Segment::active(path.to_owned(), base, file.clone()),
+            segment: Segment::active(path.to_owned(), base_offset, file.clone()),
             file,
-            interval,
+            index_interval_bytes,
             buffer: Vec::with_capacity(WRITE_BYTES),
-            written: 0,
+            bytes_written: 0,
             modified_ms: 0,
         })
     }
 
-    /// Adds a batch and returns its size in bytes.
-    fn push(&mut self, batch: &[u8]) -> Result<usize, LogError> {
-        let extent = self.segment.extent();
-        let damaged = |what: String| LogError::Damaged {
+    /// Appends a batch to the compacted segment and its indexes, and returns its size in bytes. Fails if its offsets do not follow the previous batch, or if the segment would exceed 2 GiB.
+    fn append_batch(&mut self, batch: &[u8]) -> Result<usize, LogError> {
+        let segment_end = self.segment.extent();
+        let damage_error = |what: String| LogError::Damaged {
             path: self.path.clone(),
-            position: u64::from(extent.size),
-            offset: extent.next,
+            position: u64::from(segment_end.size),
+            offset: segment_end.next,
             what,
         };
 
-        let header = BatchHeader::parse(batch).map_err(|error| damaged(error.to_string()))?;
-        if header.base_offset < extent.next {
-            return Err(damaged(format!("the next batch has offset {}", header.base_offset)));
+        let header = BatchHeader::parse(batch).map_err(|error| damage_error(error.to_string()))?;
+        if header.base_offset < segment_end.next {
+            return Err(damage_error(format!("the next batch has offset {}", header.base_offset)));
         }
 
-        let size = u64::from(extent.size) + batch.len() as u64;
+        let size = u64::from(segment_end.size) + batch.len() as u64;
         if size > u64::from(i32::MAX.unsigned_abs()) {
-            return Err(damaged("a segment holds at most 2 GiB".to_owned()));
+            return Err(damage_error("a segment holds at most 2 GiB".to_owned()));
         }
 
-        self.segment.publish(&[BatchSummary::of(&header)], self.interval);
+        self.segment.publish(&[BatchSummary::of(&header)], self.index_interval_bytes);
         if self.buffer.len() + batch.len() > WRITE_BYTES {
             self.flush()?;
         }
@@ -196,82 +203,88 @@ impl Output {
         Ok(batch.len())
     }
 
-    /// Writes and syncs the buffer.
+    /// Writes the buffer and syncs the file. Syncing each small piece keeps the disk from having much to write at once while producers wait for their own syncs.
     fn flush(&mut self) -> Result<(), LogError> {
-        let failed = |error| LogError::io(&self.path, "write", error);
+        let to_error = |error| LogError::io(&self.path, "write", error);
         if !self.buffer.is_empty() {
-            let part = IoSlice::new(&self.buffer);
-            self.file.write_all_at(&[part], self.written).map_err(failed)?;
-            self.written += self.buffer.len() as u64;
+            let buffer = IoSlice::new(&self.buffer);
+            self.file.write_all_at(&[buffer], self.bytes_written).map_err(to_error)?;
+            self.bytes_written += self.buffer.len() as u64;
             self.buffer.clear();
         }
         self.file.sync_data().map_err(|error| LogError::io(&self.path, "sync", error))
     }
 }
 
-/// Makes the file and its indexes durable. `next` is the end offset of the old segments.
-fn finish(
+/// Completes a compacted segment: flushes it, and writes and syncs its offset, time and transaction indexes, all with the suffix `.cleaned`. `end_offset` is that of the segments that it replaces.
+fn finish_cleaned_segment(
     disk: &dyn Disk,
     dir: &Path,
     path: &Path,
-    mut output: Output,
-    next: Offset,
-    aborted: Vec<Entry>,
+    mut output: CleanedSegmentWriter,
+    end_offset: Offset,
+    aborted: Vec<TxnIndexEntry>,
 ) -> Result<CleanedSegment, LogError> {
     output.flush()?;
-    let base = output.segment.base;
+    let base_offset = output.segment.base;
     // The age of records without a timestamp counts from the file's modification time. If it cannot
     // be set, they are kept longer.
     let _ = output.file.set_modified_ms(output.modified_ms);
-    let extent = output.segment.extent();
+    let segment_end = output.segment.extent();
     assert!(
-        u64::from(extent.size) == output.written,
+        u64::from(segment_end.size) == output.bytes_written,
         "the segment's size differs from the bytes written"
     );
 
     let index = Arc::new(output.segment.finished_index());
     let (offsets, times) = index.encode();
-    let listed = IndexFile::encode(&aborted, extent.size);
+    let txn_index = TxnIndexFile::encode(&aborted, segment_end.size);
     let contents =
-        [(names::INDEX, offsets), (names::TIME_INDEX, times), (names::TXN_INDEX, listed)];
+        [(names::INDEX, offsets), (names::TIME_INDEX, times), (names::TXN_INDEX, txn_index)];
 
-    let mut beside = Vec::new();
-    for (kind, content) in contents {
-        let cleaned = cleaned_path(dir, base, kind);
-        let file = files::write(disk, &cleaned, &content)?;
-        file.sync_data().map_err(|error| LogError::io(&cleaned, "sync", error))?;
-        beside.push((cleaned, dir.join(names::segment_file(base, kind))));
+    let mut index_renames = Vec::new();
+    for (extension, content) in contents {
+        let index_path = cleaned_path(dir, base_offset, extension);
+        let file = files::write(disk, &index_path, &content)?;
+        file.sync_data().map_err(|error| LogError::io(&index_path, "sync", error))?;
+        index_renames.push((index_path, dir.join(names::segment_file(base_offset, extension))));
     }
 
     files::sync_dir(disk, dir)?;
-    let extent = Extent { size: extent.size, next };
-    let log = path.to_owned();
+    let segment_end = SegmentEnd { size: segment_end.size, next: end_offset };
+    let log_path = path.to_owned();
     let aborted = Arc::new(aborted);
-    Ok(CleanedSegment { base, log, extent, index, aborted, beside })
+    Ok(CleanedSegment {
+        base: base_offset,
+        log: log_path,
+        extent: segment_end,
+        index,
+        aborted,
+        beside: index_renames,
+    })
 }
 
-fn cleaned_path(dir: &Path, base: Offset, kind: &str) -> PathBuf {
-    dir.join(format!("{}{}", names::segment_file(base, kind), names::CLEANED))
+fn cleaned_path(dir: &Path, base_offset: Offset, extension: &str) -> PathBuf {
+    dir.join(format!("{}{}", names::segment_file(base_offset, extension), names::CLEANED))
 }
 
-/// Checks the base offset of a batch, which the checksum does not cover: the batch must lie between `seen`, the end of the previous
-/// batch, and the end of the segment.
+/// Checks the base offset of a batch, which the checksum does not cover: the batch must lie between `previous_end`, the end of the previous batch, and the end of the segment.
 pub(super) fn check_base_offset(
     segment: &Segment,
     header: &BatchHeader,
     position: u32,
-    seen: Offset,
+    previous_end: Offset,
 ) -> Result<(), LogError> {
     let end = segment.extent().next;
-    if header.base_offset >= seen && header.next_offset() <= end {
+    if header.base_offset >= previous_end && header.next_offset() <= end {
         return Ok(());
     }
     Err(LogError::Damaged {
         path: segment.path(),
         position: u64::from(position),
-        offset: seen,
+        offset: previous_end,
         what: format!(
-            "the batch has offsets {} to {}, but must lie between {seen} and {end}",
+            "the batch has offsets {} to {}, but must lie between {previous_end} and {end}",
             header.base_offset,
             header.last_offset()
         ),

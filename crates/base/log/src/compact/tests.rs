@@ -13,8 +13,8 @@ use records::{
 
 use super::{Compacted, CompactionConfig};
 use crate::error::CompactionError;
-use crate::pace::{FullSpeed, Pace};
 use crate::testing::{Bench, TOPIC};
+use crate::throttle::{FullSpeed, Pace};
 use crate::{AppendError, Cleanup, LogConfig, LogError, Origin};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -541,7 +541,7 @@ fn running_out_of_descriptors_does_not_fence_the_log() {
 
         seal(&bench);
         // The journal must open its file before descriptors run out.
-        bench.log.persist_marks().unwrap();
+        bench.log.persist_checkpoint_offsets().unwrap();
         let sim = bench.sim.clone();
         let first = bench.log.segments.load()[0].clone();
 

@@ -2,7 +2,7 @@
 //! needed.
 //!
 //! [`TransactionScan::scan`] walks over the batch headers and reads the markers in the log to find the
-//! aborted transactions. [`Transactions`] then follows the batches in offset order. A marker may be
+//! aborted transactions. [`TransactionTracker`] then follows the batches in offset order. A marker may be
 //! removed once no batch of its transaction is left before it, and only after its delete horizon.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -14,118 +14,137 @@ use records::{Batch, BatchHeader, ControlKind, Offset, ProducerId};
 
 use crate::error::LogError;
 use crate::log::Log;
-use crate::rescan::each_header;
+use crate::rescan::for_each_header;
 use crate::segment::{Segment, SegmentCache};
-use crate::transactions::aborted::{AbortedTransaction, Entry};
+use crate::transactions::aborted::{AbortedTransaction, TxnIndexEntry};
 
 /// The result of a scan.
 #[derive(Debug)]
 pub(crate) struct TransactionScan {
     /// Sorted by first offset, which is that of the first remaining batch.
-    pub aborted: Vec<Entry>,
+    pub aborted: Vec<TxnIndexEntry>,
     /// Every transaction that began before this offset has its marker below the limit. A marker
     /// above the limit may still be truncated, and the transaction may then end the other way.
+    #[deprecated = "RN:pub:5209887:settled:decided_end"]
     pub settled: Offset,
 }
 
 impl TransactionScan {
-    /// Finds the aborted transactions that have batches in `segments`, the part to be compacted.
-    /// Their markers may be in `rest`, the segments after that part.
+    /// Finds the aborted transactions that have batches in `segments`, the part to be compacted. Their markers may be in `later_segments`, and count only below the offset `limit`.
     ///
-    /// No transaction has a batch below `free_below`. The scan raises it as far as it can.
+    /// No transaction has a batch below `transaction_free_end`, so the scan starts there. It raises that offset as far as it can.
     pub fn scan(
         log: &Log,
         segments: &[Arc<Segment>],
-        rest: &[Arc<Segment>],
+        later_segments: &[Arc<Segment>],
         limit: Offset,
-        free_below: &mut Offset,
+        transaction_free_end: &mut Offset,
     ) -> Result<TransactionScan, LogError> {
         let disk = &*log.env.disk;
-        let mut scan = Scan { limit, settled: Offset::MAX, ..Scan::default() };
-        let from = *free_below;
-        each_header(disk, &scan.warm(), segments, from, |segment, header, position| {
-            let may_begin_transaction = true;
-            scan.observe(disk, segment, header, position, may_begin_transaction)
+        let mut scan =
+            TransactionScanner { limit, decided_end: Offset::MAX, ..TransactionScanner::default() };
+        let from = *transaction_free_end;
+        for_each_header(disk, &scan.cache(), segments, from, |segment, header, position| {
+            scan.observe_batch(disk, segment, header, position, NewTransactions::Track)
         })?;
 
         let end = segments.last().map_or(from, |last| last.extent().next);
-        *free_below = scan.first_seen.unwrap_or(end).max(from);
-        if !scan.open.is_empty() {
+        *transaction_free_end = scan.first_transactional_offset.unwrap_or(end).max(from);
+        if !scan.open_transactions.is_empty() {
             // These transactions have ended since, because nothing above an open transaction is
             // compacted.
-            each_header(disk, &scan.warm(), rest, end, |segment, header, position| {
-                let may_begin_transaction = false;
-                scan.observe(disk, segment, header, position, may_begin_transaction)
-            })?;
+            for_each_header(
+                disk,
+                &scan.cache(),
+                later_segments,
+                end,
+                |segment, header, position| {
+                    scan.observe_batch(disk, segment, header, position, NewTransactions::Ignore)
+                },
+            )?;
         }
 
         scan.aborted.sort_by_key(|aborted| aborted.transaction.first);
-        Ok(TransactionScan { aborted: scan.aborted, settled: scan.settled })
+        Ok(TransactionScan { aborted: scan.aborted, settled: scan.decided_end })
     }
+}
+
+/// Whether a scan follows the transactions that begin in the batches that it reads.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum NewTransactions {
+    Track,
+    /// The scan only looks for the markers of the transactions that it already follows.
+    Ignore,
 }
 
 /// The state of a walk over batch headers.
 #[derive(Default)]
-struct Scan {
+struct TransactionScanner {
     limit: Offset,
-    settled: Offset,
-    open: BTreeMap<ProducerId, Offset>,
-    aborted: Vec<Entry>,
-    first_seen: Option<Offset>,
-    warm: Arc<Mutex<SegmentCache>>,
+    decided_end: Offset,
+    /// The first offset of each producer's open transaction.
+    open_transactions: BTreeMap<ProducerId, Offset>,
+    aborted: Vec<TxnIndexEntry>,
+    first_transactional_offset: Option<Offset>,
+    cache: Arc<Mutex<SegmentCache>>,
 }
 
-impl Scan {
-    fn warm(&self) -> Arc<Mutex<SegmentCache>> {
-        self.warm.clone()
+impl TransactionScanner {
+    fn cache(&self) -> Arc<Mutex<SegmentCache>> {
+        self.cache.clone()
     }
 
-    /// Processes a batch header. A data batch opens a transaction only if `begins` is set.
-    fn observe(
+    /// Processes the header of the batch at `position`, to find aborted transactions. A transactional data batch may open a transaction. A marker closes its producer's transaction, and is read from the segment to tell an abort from a commit.
+    fn observe_batch(
         &mut self,
         disk: &dyn Disk,
         segment: &Segment,
         header: &BatchHeader,
         position: u32,
-        begins: bool,
+        new_transactions: NewTransactions,
     ) -> Result<(), LogError> {
-        let Some(producer) = header.producer_id else { return Ok(()) };
+        let Some(producer_id) = header.producer_id else { return Ok(()) };
         let is_control = header.attributes.is_control();
         if !header.attributes.is_transactional() && !is_control {
             return Ok(());
         }
 
-        self.first_seen.get_or_insert(header.base_offset);
+        self.first_transactional_offset.get_or_insert(header.base_offset);
         if !is_control {
-            if begins {
-                self.open.entry(producer).or_insert(header.base_offset);
+            if new_transactions == NewTransactions::Track {
+                self.open_transactions.entry(producer_id).or_insert(header.base_offset);
             }
             return Ok(());
         }
 
-        let Some(first) = self.open.get(&producer).copied() else { return Ok(()) };
+        let Some(first_offset) = self.open_transactions.get(&producer_id).copied() else {
+            return Ok(());
+        };
         if header.base_offset >= self.limit {
-            self.settled = self.settled.min(first);
-            self.open.remove(&producer);
+            // A marker above the high watermark may still be truncated, and the transaction may then end the other way.
+            self.decided_end = self.decided_end.min(first_offset);
+            self.open_transactions.remove(&producer_id);
             return Ok(());
         }
 
         let mut bytes = vec![0; header.size_in_bytes()];
         segment
-            .file(disk, &self.warm)?
+            .file(disk, &self.cache)?
             .read_exact_at(&mut bytes, u64::from(position))
             .map_err(|error| LogError::io(&segment.path(), "read", error))?;
 
-        match Batch::parse(&bytes).ok().and_then(|batch| kind(&batch)) {
+        match Batch::parse(&bytes).ok().and_then(|batch| control_kind(&batch)) {
             Some(ControlKind::Abort) => {
-                self.open.remove(&producer);
-                let last = header.base_offset;
-                let stable = self.open.values().min().copied().unwrap_or(last.next());
-                let transaction = AbortedTransaction { producer_id: producer, first, last };
-                self.aborted.push(Entry { transaction, stable });
+                self.open_transactions.remove(&producer_id);
+                let marker_offset = header.base_offset;
+                let last_stable_offset =
+                    self.open_transactions.values().min().copied().unwrap_or(marker_offset.next());
+                let transaction =
+                    AbortedTransaction { producer_id, first: first_offset, last: marker_offset };
+                self.aborted.push(TxnIndexEntry { transaction, stable: last_stable_offset });
             }
             Some(ControlKind::Commit) => {
-                self.open.remove(&producer);
+                self.open_transactions.remove(&producer_id);
             }
             Some(ControlKind::Other(_)) | None => {}
         }
@@ -134,60 +153,67 @@ impl Scan {
 }
 
 /// The kind of a control batch, or `None` if the batch is empty.
-fn kind(batch: &Batch<'_>) -> Option<ControlKind> {
+fn control_kind(batch: &Batch<'_>) -> Option<ControlKind> {
     let record = batch.records(batch.record_section()).next()?.ok()?;
     ControlKind::parse_key(record.key).ok()
 }
 
 /// The state of all transactions at one point of a pass over the batches.
 #[derive(Debug, Default)]
-pub(crate) struct Transactions {
+pub(crate) struct TransactionTracker {
     /// Aborted transactions that begin after this point.
-    coming: VecDeque<AbortedTransaction>,
+    upcoming_aborted: VecDeque<AbortedTransaction>,
     /// The aborted transactions that are open at this point, by producer. The value says whether one of their batches was seen.
-    aborted: BTreeMap<ProducerId, bool>,
-    committed: BTreeSet<ProducerId>,
+    open_aborted: BTreeMap<ProducerId, bool>,
+    /// The producers whose open transaction is not aborted and has had a batch.
+    open_committed: BTreeSet<ProducerId>,
 }
 
-impl Transactions {
+impl TransactionTracker {
     /// Starts before the first batch at or after `from`.
-    pub fn from(aborted: &[Entry], from: Offset) -> Transactions {
-        let all = aborted.iter().map(|entry| entry.transaction);
-        let coming = all.filter(|aborted| aborted.last >= from).collect();
-        Transactions { coming, ..Transactions::default() }
+    #[deprecated = "RN:pub:5259234:from:starting_at"]
+    pub fn from(aborted: &[TxnIndexEntry], from: Offset) -> TransactionTracker {
+        let transactions = aborted.iter().map(|entry| entry.transaction);
+        let upcoming_aborted = transactions.filter(|aborted| aborted.last >= from).collect();
+        TransactionTracker { upcoming_aborted, ..TransactionTracker::default() }
     }
 
-    /// Processes a data batch. Returns whether it belongs to an aborted transaction.
+    /// Tracks a data batch during compaction, so that its transaction's marker is known to be still needed. Returns whether the batch belongs to an aborted transaction.
+    #[deprecated = "RN:pub:5948094:data:on_data_batch"]
     pub fn data(&mut self, header: &BatchHeader) -> bool {
-        self.advance(header.last_offset());
-        let Some(producer) = header.producer_id else { return false };
+        self.open_aborted_up_to(header.last_offset());
+        let Some(producer_id) = header.producer_id else { return false };
         if !header.attributes.is_transactional() {
             return false;
         }
-        if let Some(seen) = self.aborted.get_mut(&producer) {
-            *seen = true;
+        if let Some(has_batches) = self.open_aborted.get_mut(&producer_id) {
+            *has_batches = true;
             return true;
         }
 
-        self.committed.insert(producer);
+        self.open_committed.insert(producer_id);
         false
     }
 
-    /// Processes a control batch. Returns whether no data batch is left of the transaction that it ends.
+    /// Tracks a control batch during compaction. Returns whether no data batch is left of the transaction that it ends, so that the marker may expire.
+    #[deprecated = "RN:pub:7293124:control:on_control_batch"]
     pub fn control(&mut self, batch: &Batch<'_>) -> bool {
-        self.advance(batch.header.last_offset());
-        let Some(producer) = batch.header.producer_id else { return false };
-        match kind(batch) {
-            Some(ControlKind::Abort) => !self.aborted.remove(&producer).unwrap_or(false),
-            Some(ControlKind::Commit) => !self.committed.remove(&producer),
+        self.open_aborted_up_to(batch.header.last_offset());
+        let Some(producer_id) = batch.header.producer_id else { return false };
+        match control_kind(batch) {
+            Some(ControlKind::Abort) => !self.open_aborted.remove(&producer_id).unwrap_or(false),
+            Some(ControlKind::Commit) => !self.open_committed.remove(&producer_id),
             Some(ControlKind::Other(_)) => false,
+            // An earlier compaction has already emptied this batch, or it cannot be parsed.
             None => batch.header.record_count == 0,
         }
     }
 
-    fn advance(&mut self, to: Offset) {
-        while let Some(next) = self.coming.pop_front_if(|next| next.first <= to) {
-            self.aborted.entry(next.producer_id).or_insert(false);
+    fn open_aborted_up_to(&mut self, offset: Offset) {
+        while let Some(transaction) =
+            self.upcoming_aborted.pop_front_if(|transaction| transaction.first <= offset)
+        {
+            self.open_aborted.entry(transaction.producer_id).or_insert(false);
         }
     }
 }

@@ -63,7 +63,7 @@ fn kafkas_file_round_trips_and_torn_ones_are_refused() {
 
 #[test]
 fn the_newest_epoch_follows_every_change() {
-    let open = OpenEpochs::new(Epochs::default());
+    let open = SharedEpochCache::new(Epochs::default());
     assert_eq!(open.newest(), None);
     assert!(!open.assign(LeaderEpoch(-1), Offset(0)));
 
@@ -79,5 +79,5 @@ fn the_newest_epoch_follows_every_change() {
     assert!(open.assign(LeaderEpoch(5), Offset(40)));
     assert!(open.change(|epochs| epochs.truncate_from_end(Offset(0))));
     assert_eq!(open.newest(), None);
-    assert_eq!(OpenEpochs::new(epochs(&[(4, 0)])).newest(), Some(LeaderEpoch(4)));
+    assert_eq!(SharedEpochCache::new(epochs(&[(4, 0)])).newest(), Some(LeaderEpoch(4)));
 }

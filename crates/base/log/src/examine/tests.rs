@@ -60,7 +60,7 @@ impl TestSegment {
             contiguous_from: Offset::MAX,
             epoch_of: &|_| Some(LeaderEpoch(7)),
         };
-        examine(&plot, &mut |_| true).unwrap()
+        find_damaged_parts(&plot, &mut |_| true).unwrap()
     }
 
     /// Checks the damaged ranges. Each is given by the indexes of the batches at its start and end,
@@ -243,5 +243,5 @@ fn the_caller_can_stop_an_examination() {
         contiguous_from: Offset::MAX,
         epoch_of: &|_| None,
     };
-    assert!(matches!(examine(&plot, &mut |_| false), Err(ExamineError::Stopped)));
+    assert!(matches!(find_damaged_parts(&plot, &mut |_| false), Err(ExamineError::Stopped)));
 }

@@ -7,8 +7,8 @@ use records::{
 
 use super::*;
 use crate::compact::CompactionConfig;
-use crate::pace::FullSpeed;
 use crate::testing::{Bench, produce};
+use crate::throttle::FullSpeed;
 use crate::{Cleanup, Origin};
 
 fn config() -> LogConfig {
@@ -230,7 +230,11 @@ fn a_torn_base_offset_cannot_hide_in_a_gap() {
         (512 * 3, 40, 256 + 50, false),
         (512 * 3 - 8, 40, 256 + 50, false),
     ] {
-        assert_eq!(is_confusable(at, Offset(end), Offset(base)), expected, "{at} {end} {base}");
+        assert_eq!(
+            could_tear_base_offset(at, Offset(end), Offset(base)),
+            expected,
+            "{at} {end} {base}"
+        );
     }
 }
 

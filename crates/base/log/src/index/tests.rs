@@ -2,8 +2,8 @@
 
 use super::*;
 
-fn sample() -> Index {
-    let mut index = Index::default();
+fn sample() -> SegmentIndex {
+    let mut index = SegmentIndex::default();
     for (relative, position, timestamp) in [(9, 4200, 100), (25, 8400, 150), (30, 13000, 400)] {
         index.push_offset(relative, position);
         index.push_time(Timestamp(timestamp), relative);
@@ -42,15 +42,15 @@ fn files_round_trip_and_torn_ones_are_refused() {
     let (offsets, times) = sample().encode();
     assert_eq!(offsets.len(), 24);
     assert_eq!(times.len(), 36);
-    assert_eq!(Index::decode(&offsets, &times, 20_000), Some(sample()));
-    assert_eq!(Index::decode(&offsets, &times, 13_000), None, "beyond the segment");
-    assert_eq!(Index::decode(&offsets[..23], &times, 20_000), None, "half an entry");
+    assert_eq!(SegmentIndex::decode(&offsets, &times, 20_000), Some(sample()));
+    assert_eq!(SegmentIndex::decode(&offsets, &times, 13_000), None, "beyond the segment");
+    assert_eq!(SegmentIndex::decode(&offsets[..23], &times, 20_000), None, "half an entry");
 
     let mut zeroed = offsets.clone();
     zeroed[8..16].fill(0);
-    assert_eq!(Index::decode(&zeroed, &times, 20_000), None, "a lost sector");
+    assert_eq!(SegmentIndex::decode(&zeroed, &times, 20_000), None, "a lost sector");
 
     let mut zeroed = times;
     zeroed[24..].fill(0);
-    assert_eq!(Index::decode(&offsets, &zeroed, 20_000), None, "a lost sector");
+    assert_eq!(SegmentIndex::decode(&offsets, &zeroed, 20_000), None, "a lost sector");
 }

@@ -13,31 +13,33 @@ const _: () = assert!(ALIGNMENT == PAGE_BYTES as u64, "an entry is written in wh
 
 /// An entry's body, with space for what comes before it.
 #[derive(Debug, Default)]
-pub(super) struct Buffer {
-    /// Unused bytes up to the first page boundary, space for the front, the body, and padding.
+pub(super) struct EntryBuffer {
+    /// Unused bytes up to the first page boundary, space for the prefix (header and definitions), the body, and padding.
     bytes: Vec<u8>,
     /// Position of the body in `bytes`.
-    body: usize,
+    body_start: usize,
     /// Number of padding zeros at the end.
-    filler: usize,
+    padding_len: usize,
 }
 
-impl Buffer {
-    /// Returns the vector to append records to.
+impl EntryBuffer {
+    /// Returns the vector to which the records of a journal entry are appended. On first use, leaves space for the entry's header at a page boundary. Removes the padding of an earlier write attempt.
+    #[deprecated = "RN:pub:4020612:records:body_mut"]
     pub fn records(&mut self) -> &mut Vec<u8> {
         if self.bytes.is_empty() {
             self.bytes.reserve(PAGE_BYTES);
-            self.body = self.start() + HEADER_LEN;
-            self.bytes.resize(self.body, 0);
+            self.body_start = self.first_page_start() + HEADER_LEN;
+            self.bytes.resize(self.body_start, 0);
         }
-        self.bytes.truncate(self.bytes.len() - self.filler);
-        self.filler = 0;
+        self.bytes.truncate(self.bytes.len() - self.padding_len);
+        self.padding_len = 0;
         &mut self.bytes
     }
 
     /// Returns the records added so far.
+    #[deprecated = "RN:pub:3484009:bytes:body"]
     pub fn bytes(&self) -> &[u8] {
-        self.bytes.get(self.body..self.bytes.len() - self.filler).unwrap_or_default()
+        self.bytes.get(self.body_start..self.bytes.len() - self.padding_len).unwrap_or_default()
     }
 
     pub fn len(&self) -> usize {
@@ -55,54 +57,54 @@ impl Buffer {
     /// Removes the body but keeps the memory.
     pub fn clear(&mut self) {
         self.bytes.clear();
-        self.body = 0;
-        self.filler = 0;
+        self.body_start = 0;
+        self.padding_len = 0;
     }
 
-    /// Returns `front` followed by the body, padded to whole pages. It can be called again with
-    /// another front.
-    pub fn pages(&mut self, front: &[&[u8]]) -> &[u8] {
-        let front = front.concat();
-        let len = front.len() + self.len();
-        let filled = entry::footprint(u64::try_from(len).unwrap_or(u64::MAX));
-        let filled = usize::try_from(filled).unwrap_or(usize::MAX);
+    /// Returns the `prefix` parts followed by the body, aligned and padded to whole pages, as direct I/O requires. It can be called again with another prefix.
+    #[deprecated = "RN:pub:5671708:pages:to_aligned_pages"]
+    pub fn pages(&mut self, prefix: &[&[u8]]) -> &[u8] {
+        let prefix = prefix.concat();
+        let len = prefix.len() + self.len();
+        let padded_len = entry::padded_len(u64::try_from(len).unwrap_or(u64::MAX));
+        let padded_len = usize::try_from(padded_len).unwrap_or(usize::MAX);
 
         // The buffer may have been moved while it grew, and may be moved here, so that its pages
         // begin elsewhere.
         let bytes = self.records();
-        bytes.reserve((PAGE_BYTES + filled).saturating_sub(bytes.len()));
-        let start = self.start();
-        self.move_to(start + front.len());
-        if let Some(place) = self.bytes.get_mut(start..self.body) {
-            place.copy_from_slice(&front);
+        bytes.reserve((PAGE_BYTES + padded_len).saturating_sub(bytes.len()));
+        let page_start = self.first_page_start();
+        self.move_body_to(page_start + prefix.len());
+        if let Some(prefix_bytes) = self.bytes.get_mut(page_start..self.body_start) {
+            prefix_bytes.copy_from_slice(&prefix);
         }
 
-        self.filler = filled - len;
-        self.bytes.resize(start + filled, 0);
-        self.bytes.get(start..).unwrap_or_default()
+        self.padding_len = padded_len - len;
+        self.bytes.resize(page_start + padded_len, 0);
+        self.bytes.get(page_start..).unwrap_or_default()
     }
 
     /// Position of the first page boundary.
-    fn start(&self) -> usize {
+    fn first_page_start(&self) -> usize {
         self.bytes.as_ptr().align_offset(PAGE_BYTES)
     }
 
-    /// Moves the body to position `body`.
-    fn move_to(&mut self, body: usize) {
-        if body == self.body {
+    /// Moves the entry's body within the buffer so that it begins at `body_start`, to fit a prefix of another length or a new page alignment.
+    fn move_body_to(&mut self, body_start: usize) {
+        if body_start == self.body_start {
             return;
         }
-        let from = self.body..self.bytes.len();
-        let end = body + self.len();
+        let old_range = self.body_start..self.bytes.len();
+        let end = body_start + self.len();
         self.bytes.resize(self.bytes.len().max(end), 0);
-        self.bytes.copy_within(from, body);
+        self.bytes.copy_within(old_range, body_start);
         self.bytes.truncate(end);
-        self.body = body;
+        self.body_start = body_start;
     }
 }
 
 /// Returns `len` bytes from the first page boundary in `bytes`, which must be a page longer.
-pub(super) fn pages_in(bytes: &[u8], len: usize) -> &[u8] {
+pub(super) fn aligned_slice(bytes: &[u8], len: usize) -> &[u8] {
     let start = bytes.as_ptr().align_offset(PAGE_BYTES);
     bytes.get(start..).and_then(|pages| pages.get(..len)).unwrap_or_default()
 }
@@ -123,7 +125,7 @@ mod tests {
 
     #[test]
     fn entries_of_any_size_are_whole_aligned_pages() {
-        let mut buffer = Buffer::default();
+        let mut buffer = EntryBuffer::default();
         let header = [7; HEADER_LEN];
         for size in [1, 4047, 4048, 4049, 100_000, 3, 300_000, 50_000] {
             let body: Vec<u8> = (0..size).map(|n: u32| n.to_le_bytes()[n as usize % 3]).collect();
@@ -145,7 +147,7 @@ mod tests {
 
     #[test]
     fn a_reused_buffer_is_already_aligned() {
-        let mut buffer = Buffer::default();
+        let mut buffer = EntryBuffer::default();
         let mut places = Vec::new();
         for size in [20_000, 20_000, 10_000] {
             buffer.records().extend(vec![1; size]);
@@ -161,6 +163,9 @@ mod tests {
 
     #[test]
     fn an_entry_can_consist_of_its_front_alone() {
-        assert_eq!(taken(Buffer::default().pages(&[&[7; HEADER_LEN]]), &[7; HEADER_LEN], 0), []);
+        assert_eq!(
+            taken(EntryBuffer::default().pages(&[&[7; HEADER_LEN]]), &[7; HEADER_LEN], 0),
+            []
+        );
     }
 }

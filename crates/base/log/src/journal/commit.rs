@@ -1,11 +1,10 @@
 //! A commit: everything that was added since the last one is written as one entry and synced.
 //!
-//! A commit has three steps. It gets its position in the ring under the lock `writer`, is written and synced without a lock, and ends
-//! under the lock. So several can be under way, and the disk may finish them in any order.
+//! A commit has three steps. It gets its position in the ring under the lock `writer`, is written and synced without a lock, and ends under the lock. So several can be in flight, and the disk may finish them in any order.
 //!
 //! Invariants:
 //! - An entry counts only when all entries before it are durable.
-//! - An entry that begins or grows a file is under way alone.
+//! - An entry that begins or grows a file is in flight alone.
 //!
 //! Nothing is lost if the disk is full: the groups are kept, and written again before all later ones.
 
@@ -17,109 +16,121 @@ use std::time::Duration;
 use parking_lot::MutexGuard;
 use records::Offset;
 
-use super::buffer::Buffer;
-use super::entry::{HEADER_LEN, Header};
-use super::group::{Commit, Group, Pending, WrittenCommit};
-use super::member::Member;
+use super::buffer::EntryBuffer;
+use super::entry::{EntryHeader, HEADER_LEN};
+use super::group::{Commit, CommitGroup, PendingGroup, WrittenCommit};
+use super::partition::JournalPartition;
 use super::ring::EntryLocation;
-use super::{COMMITS_AT_ONCE, Journal, Writer};
+use super::{COMMITS_IN_FLIGHT_MAX, Journal, JournalWriter};
 use crate::error::{self, LogError};
-use crate::timeline::{Timing, watched};
+use crate::timeline::{WorkTiming, run_measured};
 
-/// The buffer of a commit is kept for the next one, unless it is larger than this and the entry
-/// filled less than 1/`SPARE_PART` of it.
+/// The buffer of a commit is kept for the next one, unless it is larger than this and the entry filled less than 1/`SPARE_USAGE_DIVISOR` of it.
 const SPARE_BYTES_MAX: usize = 1 << 20;
-const SPARE_PART: usize = 4;
+const SPARE_USAGE_DIVISOR: usize = 4;
 
 impl Journal {
     /// Makes everything durable that was added by now. If the disk is full, it returns an error and
     /// keeps the data for a later commit. A caller that needs it durable now has to sync the
     /// segments.
     pub(crate) fn commit(&self) -> Result<(), LogError> {
-        self.commit_through(self.last_group())
+        self.commit_through(self.last_nonempty_group())
     }
 
     /// Writes the groups that a full disk kept from being written. Callers that retry after an error
     /// must do this before they add anything, or the next entry would grow with each attempt.
-    pub(crate) fn commit_stuck(&self) -> Result<(), LogError> {
-        let last = self.writer.lock().stuck.back().map_or(0, |group| group.pending.number);
-        self.commit_through(last)
+    pub(crate) fn commit_failed_groups(&self) -> Result<(), LogError> {
+        let last_group_id =
+            self.writer.lock().failed_groups.back().map_or(0, |group| group.pending.id);
+        self.commit_through(last_group_id)
     }
 
     /// The time that the quickest of the last few commits took.
     pub(crate) fn commit_time(&self) -> Duration {
-        self.writer.lock().times.into_iter().min().unwrap_or_default()
+        self.writer.lock().recent_commit_times.into_iter().min().unwrap_or_default()
     }
 
-    /// The number of the last group that has something to write.
-    fn last_group(&self) -> u64 {
+    /// The id of the last commit group that has something to write.
+    fn last_nonempty_group(&self) -> u64 {
         let pending = self.pending.lock();
-        pending.number - u64::from(pending.body.is_empty() && !pending.is_proof)
+        let is_empty = pending.body.is_empty() && !pending.is_proof;
+        if is_empty { pending.id - 1 } else { pending.id }
     }
 
-    /// Writes entries, or waits for the threads that do, until the group with this number is durable.
-    fn commit_through(&self, group: u64) -> Result<(), LogError> {
+    /// Blocks until the commit group `group_id`, the records that become one journal entry, is durable together with all earlier groups. Writes and syncs entries itself, without holding the lock, or waits for the threads that do.
+    fn commit_through(&self, group_id: u64) -> Result<(), LogError> {
         let mut writer = self.writer.lock();
         loop {
-            error::check_fence(&self.fence)?;
-            if writer.durable_group >= group {
+            error::ensure_not_fenced(&self.fatal_error)?;
+            if writer.durable_group_id >= group_id {
                 return Ok(());
             }
 
-            match self.begin(&mut writer, group)? {
+            match self.start_commit(&mut writer, group_id)? {
                 Some(commit) => {
                     let written = MutexGuard::unlocked(&mut writer, || self.write_entry(commit));
-                    self.end(&mut writer, written)?;
+                    self.complete_commit(&mut writer, written)?;
                 }
-                None => self.changed.wait(&mut writer),
+                None => self.writer_changed.wait(&mut writer),
             }
         }
     }
 
-    /// Begins a commit: takes the next group and assigns it an entry number and a position in the ring. Returns `None` if that group
-    /// comes after `last_group` or has to wait. If no position can be had, the group is kept for a later attempt.
-    fn begin(&self, writer: &mut Writer, last_group: u64) -> Result<Option<Commit>, LogError> {
-        let Some(group) = self.take_group(writer, last_group) else { return Ok(None) };
+    /// Begins a commit of the write-ahead journal: takes the next group of records, and assigns it a sequence number and a position in the journal's files. Returns `None` if that group comes after `last_group_id` or has to wait. If no file can be opened or created, the group is kept for a later attempt.
+    fn start_commit(
+        &self,
+        writer: &mut JournalWriter,
+        last_group_id: u64,
+    ) -> Result<Option<Commit>, LogError> {
+        let Some(group) = self.take_next_group(writer, last_group_id) else { return Ok(None) };
 
-        // `len_max` counts all definitions. Which of them are needed depends on the file that the entry goes into.
+        // `len_max` counts a definition for each partition. Which of them are needed depends on the file that the entry goes into.
         let len_max = group.pending.len_max();
-        let is_growing = writer.ring.exceeds_filled(len_max);
-        let place = match writer.ring.place(&*self.env.disk, len_max) {
-            Ok(place) => place,
+        let grows_file = writer.ring.exceeds_filled(len_max);
+        let location = match writer.ring.place(&*self.env.disk, len_max) {
+            Ok(location) => location,
             Err(error) => {
-                self.note_failure(&error);
-                writer.stuck.push_front(group);
-                let frees_descriptor = writer.is_filling || !writer.under_way.is_empty();
-                if error.is_too_many_open() && frees_descriptor {
+                self.handle_write_error(&error);
+                writer.failed_groups.push_front(group);
+                let will_free_descriptor = writer.is_zero_filling || !writer.in_flight.is_empty();
+                if error.is_too_many_open_files() && will_free_descriptor {
                     return Ok(None);
                 }
                 return Err(error);
             }
         };
 
-        let definitions = writer.define(&group.pending, &place);
+        let definitions = writer.encode_definitions(&group.pending, &location);
         let len = HEADER_LEN + definitions.len() + group.pending.body.len();
-        let header = Header {
-            sequence: writer.next,
-            life: self.life,
+        let header = EntryHeader {
+            sequence: writer.next_sequence,
+            life: self.process_nonce,
             len: u32::try_from(len).unwrap_or(u32::MAX),
-            behind: u32::try_from(writer.under_way.len()).unwrap_or(u32::MAX),
-            directory: self.directory,
+            behind: u32::try_from(writer.in_flight.len()).unwrap_or(u32::MAX),
+            directory: self.directory_id,
         };
 
         writer.ring.advance(header);
-        writer.next += 1;
-        writer.under_way.push_back(None);
-        writer.is_growing = is_growing;
-        Ok(Some(Commit { header, definitions, group, place }))
+        writer.next_sequence += 1;
+        writer.in_flight.push_back(None);
+        writer.is_growing_file = grows_file;
+        Ok(Some(Commit { header, definitions, group, location }))
     }
 
-    /// Takes the oldest group that is not written yet: one whose write failed earlier, or else the pending one. Returns `None` if it
-    /// comes after `last_group` or has to wait.
-    fn take_group(&self, writer: &mut Writer, last_group: u64) -> Option<Group> {
-        let may_begin = |next: &Pending| next.number <= last_group && writer.has_room_for(next);
-        if let Some(stuck) = writer.stuck.front() {
-            return if may_begin(&stuck.pending) { writer.stuck.pop_front() } else { None };
+    /// Takes the oldest group of journal records that is not written yet: one whose write failed earlier, or else the pending one, which a new empty group replaces. Returns `None` if it comes after `last_group_id` or has to wait.
+    fn take_next_group(
+        &self,
+        writer: &mut JournalWriter,
+        last_group_id: u64,
+    ) -> Option<CommitGroup> {
+        let may_begin =
+            |group: &PendingGroup| group.id <= last_group_id && writer.may_start_commit(group);
+        if let Some(failed_group) = writer.failed_groups.front() {
+            return if may_begin(&failed_group.pending) {
+                writer.failed_groups.pop_front()
+            } else {
+                None
+            };
         }
 
         let mut pending = self.pending.lock();
@@ -127,84 +138,97 @@ impl Journal {
             return None;
         }
 
-        let fresh = Pending::empty(pending.number + 1, writer.spares.pop().unwrap_or_default());
-        let taken = std::mem::replace(&mut *pending, fresh);
-        let end = |member: &Arc<Member>| member.written.load(Ordering::Acquire);
-        let ends = taken.members.iter().map(end).collect();
-        Some(Group { pending: taken, ends })
+        let empty_group =
+            PendingGroup::empty(pending.id + 1, writer.spare_buffers.pop().unwrap_or_default());
+        let closed_group = std::mem::replace(&mut *pending, empty_group);
+        let end_offset_of =
+            |partition: &Arc<JournalPartition>| partition.appended_end.load(Ordering::Acquire);
+        let end_offsets = closed_group.partitions.iter().map(end_offset_of).collect();
+        Some(CommitGroup { pending: closed_group, end_offsets })
     }
 
-    /// Writes and syncs the entry. The caller holds no lock.
+    /// Writes and syncs a commit's journal entry, and measures how long that takes. The caller holds no lock.
     fn write_entry(&self, mut commit: Commit) -> WrittenCommit {
-        let (grown, timing) = watched(&self.env, "commit", Some(&self.latency.syncs), || {
+        let (result, timing) = run_measured(&self.env, "commit", Some(&self.latency.syncs), || {
             let body = &mut commit.group.pending.body;
-            let head = commit.header.encode(&[&commit.definitions, body.bytes()]);
-            commit.place.write(body.pages(&[&head, &commit.definitions]))
+            let header_bytes = commit.header.encode(&[&commit.definitions, body.bytes()]);
+            commit.location.write(body.pages(&[&header_bytes, &commit.definitions]))
         });
-        WrittenCommit { commit, grown, timing }
+        WrittenCommit { commit, grown_bytes: result, timing }
     }
 
-    /// Ends a commit. Marks as durable every written entry whose predecessors all are, and requeues failed ones once no write is under
-    /// way. Returns the result of this commit's write.
-    fn end(&self, writer: &mut Writer, written: WrittenCommit) -> Result<(), LogError> {
-        let result = written.grown.clone().map(drop).inspect_err(|error| self.note_failure(error));
+    /// Ends a commit of the journal, which the disk may finish in any order. Marks as durable every written entry whose predecessors all are, and requeues failed ones once no write is in flight. Returns the result of this commit's write.
+    fn complete_commit(
+        &self,
+        writer: &mut JournalWriter,
+        written: WrittenCommit,
+    ) -> Result<(), LogError> {
+        let result = written
+            .grown_bytes
+            .clone()
+            .map(drop)
+            .inspect_err(|error| self.handle_write_error(error));
 
-        let later = usize::try_from(writer.next - 1 - written.commit.header.sequence).unwrap_or(0);
-        if let Some(slot) = writer.under_way.iter_mut().nth_back(later) {
+        let later_commits =
+            usize::try_from(writer.next_sequence - 1 - written.commit.header.sequence).unwrap_or(0);
+        if let Some(slot) = writer.in_flight.iter_mut().nth_back(later_commits) {
             *slot = Some(written);
         }
-        writer.is_growing = false;
-        self.changed.notify_all();
+        writer.is_growing_file = false;
+        self.writer_changed.notify_all();
 
-        while let Some(&Some(WrittenCommit { grown: Ok(grown), .. })) = writer.under_way.front()
-            && let Some(Some(first)) = writer.under_way.pop_front()
+        while let Some(&Some(WrittenCommit { grown_bytes: Ok(grown_bytes), .. })) =
+            writer.in_flight.front()
+            && let Some(Some(oldest)) = writer.in_flight.pop_front()
         {
-            self.count_durable(writer, first, grown);
+            self.mark_durable(writer, oldest, grown_bytes);
         }
-        if writer.under_way.iter().all(Option::is_some) && self.fence.get().is_none() {
-            writer.rewind();
+        if writer.in_flight.iter().all(Option::is_some) && self.fatal_error.get().is_none() {
+            writer.requeue_failed_commits();
         }
         result
     }
 
-    /// Counts an entry as durable, once all entries before it are. Its file has grown by `grown` bytes.
-    fn count_durable(&self, writer: &mut Writer, written: WrittenCommit, grown: u64) {
-        let Commit { header, group, place, .. } = written.commit;
-        writer.ring.note_written(&place, header, grown);
-        writer.durable_group = group.pending.number;
-        self.room.take(grown);
+    /// Publishes that a journal entry is durable, once all entries before it are: raises the committed offset of each partition in it, and updates the statistics that throttle background work. The entry's file has grown by `grown_bytes`.
+    fn mark_durable(&self, writer: &mut JournalWriter, written: WrittenCommit, grown_bytes: u64) {
+        let Commit { header, group, location, .. } = written.commit;
+        writer.ring.note_written(&location, header, grown_bytes);
+        writer.durable_group_id = group.pending.id;
+        self.free_space.take(grown_bytes);
 
-        // This comes first, because an acknowledgement may follow as soon as `committed` rises.
-        let ends = group.pending.members.iter().zip(&group.ends);
-        let ends = ends.map(|(member, end)| (&**member, Offset(*end)));
-        self.durable_ends.record_entry(header.sequence, ends);
+        // This comes first, because an acknowledgement may follow as soon as a partition's committed offset rises.
+        let end_offsets = group.pending.partitions.iter().zip(&group.end_offsets);
+        let end_offsets =
+            end_offsets.map(|(partition, end_offset)| (&**partition, Offset(*end_offset)));
+        self.durable_ends.record_entry(header.sequence, end_offsets);
 
-        for (member, end) in group.pending.members.iter().zip(group.ends) {
-            if member.committed.swap(end, Ordering::AcqRel) < end {
-                self.proof.add_member(member);
+        for (partition, end_offset) in group.pending.partitions.iter().zip(group.end_offsets) {
+            let previous_end = partition.committed_end.swap(end_offset, Ordering::AcqRel);
+            if previous_end < end_offset {
+                self.proofs.add_member(partition);
             }
         }
         if group.pending.needs_proof {
-            self.proof.add();
+            self.proofs.add();
         }
 
-        let Timing { took, ended_at } = written.timing;
+        let WorkTiming { took: duration, ended_at } = written.timing;
         let bytes = u64::try_from(group.pending.body.len()).unwrap_or(0);
-        writer.written += bytes;
-        writer.times.copy_within(1.., 0);
-        let [.., newest] = &mut writer.times;
-        *newest = took;
-        self.budget.note_synced(bytes, took, ended_at);
-        self.budget.note_commit(took);
-        writer.keep_spare(group.pending.body);
+        writer.bytes_written += bytes;
+        writer.recent_commit_times.copy_within(1.., 0);
+        let [.., newest] = &mut writer.recent_commit_times;
+        *newest = duration;
+        self.budget.record_sync(bytes, duration, ended_at);
+        self.budget.record_commit(duration);
+        writer.recycle_buffer(group.pending.body);
     }
 
-    /// Reports a full disk. Fences the log directory for any error that is not transient.
-    fn note_failure(&self, error: &LogError) {
+    /// Handles a failed write to the journal. A full disk makes the log directory reject producers. Any error that is not transient fences the directory, which then takes no more writes.
+    fn handle_write_error(&self, error: &LogError) {
         if error.is_full() {
-            self.room.note_exhausted(error);
-        } else if !error.is_passing() {
-            self.fence(error);
+            self.free_space.note_exhausted(error);
+        } else if !error.is_transient() {
+            self.fence_dir(error);
         }
     }
 }
@@ -213,74 +237,76 @@ impl Journal {
 #[cfg(any(test, feature = "test-support"))]
 impl Journal {
     pub(crate) fn begin_commit(&self) -> Result<Option<Commit>, LogError> {
-        error::check_fence(&self.fence)?;
-        self.begin(&mut self.writer.lock(), self.last_group())
+        error::ensure_not_fenced(&self.fatal_error)?;
+        self.start_commit(&mut self.writer.lock(), self.last_nonempty_group())
     }
 
     pub(crate) fn finish_commit(&self, commit: Commit) -> Result<(), LogError> {
         let written = self.write_entry(commit);
-        self.end(&mut self.writer.lock(), written)
+        self.complete_commit(&mut self.writer.lock(), written)
     }
 
-    /// Whether the next commit has to wait until a filling has ended.
-    pub(crate) fn waits_for_filling(&self) -> bool {
+    /// Whether the next commit has to wait until the zeros that are being written ahead of the entries are done.
+    pub(crate) fn waits_for_zero_fill(&self) -> bool {
         let writer = self.writer.lock();
-        let is_blocked = !writer.stuck.is_empty() || !writer.has_room_for(&self.pending.lock());
-        writer.is_filling && is_blocked
+        let is_blocked =
+            !writer.failed_groups.is_empty() || !writer.may_start_commit(&self.pending.lock());
+        writer.is_zero_filling && is_blocked
     }
 }
 
-impl Writer {
-    /// Whether a commit of this group may begin now.
-    fn has_room_for(&self, pending: &Pending) -> bool {
-        if self.draining > 0 || self.is_growing {
+impl JournalWriter {
+    /// Whether a commit of this group of journal records may begin now. Several commits may be in flight, but one that begins or grows a file runs alone, and none begins after a failed one.
+    fn may_start_commit(&self, pending: &PendingGroup) -> bool {
+        if self.drain_waiters > 0 || self.is_growing_file {
             return false;
         }
         if self.ring.exceeds_filled(pending.len_max()) {
-            // The zeros of a filling might overwrite the entry.
-            return self.under_way.is_empty() && !self.is_filling;
+            // A background write of zeros to the end of the file might overwrite the entry.
+            return self.in_flight.is_empty() && !self.is_zero_filling;
         }
-        self.under_way.len() < COMMITS_AT_ONCE
-            && self.under_way.iter().flatten().all(|written| written.grown.is_ok())
+        self.in_flight.len() < COMMITS_IN_FLIGHT_MAX
+            && self.in_flight.iter().flatten().all(|written| written.grown_bytes.is_ok())
     }
 
-    /// Encodes the definitions that the entry of `pending` needs: those of the partitions that are not yet defined in the file of
-    /// `place`.
-    fn define(&mut self, pending: &Pending, place: &EntryLocation) -> Vec<u8> {
-        if self.defined_in_turn != place.turn {
-            self.defined_in_turn = place.turn;
-            self.defined = BTreeSet::new();
+    /// Encodes the definition records that the journal entry of `pending` needs. A definition maps a partition's short log id to its topic and index, and is written once in each journal file.
+    fn encode_definitions(&mut self, pending: &PendingGroup, location: &EntryLocation) -> Vec<u8> {
+        if self.definitions_file_generation != location.turn {
+            self.definitions_file_generation = location.turn;
+            self.defined_log_ids = BTreeSet::new();
         }
 
         let mut definitions = Vec::new();
-        for member in &pending.members {
-            // A proof entry defines all of its partitions, so that it can be read alone. Later
-            // entries do not rely on these definitions, so that damage to it costs nothing.
-            if pending.is_proof || self.defined.insert(member.number) {
-                member.definition().put(&mut definitions);
+        for partition in &pending.partitions {
+            // A proof entry, which only shows that earlier ones were durable, defines all of its partitions so that it can be read alone. Later entries do not rely on these definitions, so that damage to it costs nothing.
+            let needs_definition =
+                pending.is_proof || self.defined_log_ids.insert(partition.log_id);
+            if needs_definition {
+                partition.definition().put(&mut definitions);
             }
         }
         definitions
     }
 
-    /// If the oldest entry under way has failed, requeues it and all later ones, so that they are written again at the same position.
-    fn rewind(&mut self) {
-        let Some(Some(failed)) = self.under_way.front() else { return };
-        self.next = failed.commit.header.sequence;
+    /// If the write of the oldest journal entry in flight has failed, requeues it and all later ones, so that they are written again at the same position and with the same sequence numbers.
+    fn requeue_failed_commits(&mut self) {
+        let Some(Some(failed_commit)) = self.in_flight.front() else { return };
+        self.next_sequence = failed_commit.commit.header.sequence;
         // The definitions in these entries may not have been written. Defining a partition twice does no harm.
-        self.defined.clear();
-        self.ring.rewind(&failed.commit.place, self.under_way.len() > 1);
+        self.defined_log_ids.clear();
+        let later_commits = self.in_flight.len() - 1;
+        self.ring.rewind(&failed_commit.commit.location, later_commits);
 
-        for written in self.under_way.drain(..).flatten().rev() {
-            self.stuck.push_front(written.commit.group);
+        for written in self.in_flight.drain(..).flatten().rev() {
+            self.failed_groups.push_front(written.commit.group);
         }
     }
 
     /// Keeps the buffer for a later commit, unless it is too large.
-    fn keep_spare(&mut self, mut body: Buffer) {
-        if body.capacity() <= SPARE_BYTES_MAX.max(body.len().saturating_mul(SPARE_PART)) {
+    fn recycle_buffer(&mut self, mut body: EntryBuffer) {
+        if body.capacity() <= SPARE_BYTES_MAX.max(body.len().saturating_mul(SPARE_USAGE_DIVISOR)) {
             body.clear();
-            self.spares.push(body);
+            self.spare_buffers.push(body);
         }
     }
 }

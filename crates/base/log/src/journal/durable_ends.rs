@@ -24,100 +24,105 @@ use records::crc::crc32c_parts;
 use records::{Cursor, Offset};
 use uuid::Uuid;
 
-use super::member::Member;
-use crate::catalogue::Key;
+use super::partition::JournalPartition;
+use crate::catalogue::TopicIdPartition;
 use crate::names::DURABLE_ENDS;
 
 /// Topic id, partition, end offset, entry number and checksum.
 const SLOT_BYTES: usize = 16 + 4 + 8 + 8 + 4;
 
-/// Room for millions of partitions.
+/// Enough for millions of partitions.
 const FILE_BYTES_MAX: u64 = 256 << 20;
 
 /// The first slot names no partition. Only its entry number counts.
-const JOURNAL_KEY: Key = (Uuid::nil(), -1);
+const JOURNAL_KEY: TopicIdPartition = (Uuid::nil(), -1);
 
-/// The content of a slot: a partition was durable up to `end`.
+/// The content of a slot: a partition was durable up to `end_offset`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct DurableEnd {
-    pub key: Key,
+    pub key: TopicIdPartition,
+    #[deprecated = "RN:pub:7591848:end:end_offset"]
     pub end: Offset,
-    /// All journal entries before this one were durable. A record in this entry or a later one
-    /// that forgets the partition voids `end`.
+    /// All journal entries before this sequence number were durable. A record in this entry or a later one that forgets the partition voids `end_offset`.
+    #[deprecated = "RN:pub:8526609:entry:sequence"]
     pub entry: u64,
 }
 
 impl DurableEnd {
-    /// The checksum also covers `directory`, so that a file of another log directory says nothing.
-    fn encode(self, directory: Uuid) -> Vec<u8> {
+    /// Encodes a slot of the `durable-ends` file, which says how far one partition is durable. The checksum also covers `directory_id`, so that a file of another log directory says nothing.
+    fn encode(self, directory_id: Uuid) -> Vec<u8> {
+        let (topic_id, partition) = self.key;
         let mut bytes = Vec::with_capacity(SLOT_BYTES);
-        bytes.extend(self.key.0.as_bytes());
-        bytes.extend(self.key.1.to_be_bytes());
+        bytes.extend(topic_id.as_bytes());
+        bytes.extend(partition.to_be_bytes());
         bytes.extend(self.end.0.to_be_bytes());
         bytes.extend(self.entry.to_be_bytes());
-        bytes.extend(crc32c_parts(&[directory.as_bytes(), &bytes]).to_be_bytes());
+        bytes.extend(crc32c_parts(&[directory_id.as_bytes(), &bytes]).to_be_bytes());
         bytes
     }
 
-    fn decode(slot: &[u8], directory: Uuid) -> Option<DurableEnd> {
-        let (covered, crc) = slot.split_last_chunk()?;
-        if crc32c_parts(&[directory.as_bytes(), covered]).to_be_bytes() != *crc {
+    /// Decodes a slot of the `durable-ends` file, which says how far one partition is durable. `None` if its checksum is wrong: the slot is torn, unused, or of another log directory.
+    fn decode(slot: &[u8], directory_id: Uuid) -> Option<DurableEnd> {
+        let (checksummed_bytes, crc) = slot.split_last_chunk()?;
+        if crc32c_parts(&[directory_id.as_bytes(), checksummed_bytes]).to_be_bytes() != *crc {
             return None;
         }
 
-        let mut from = Cursor(covered);
-        let key = (Uuid::from_bytes(from.array()?), from.i32()?);
-        Some(DurableEnd { key, end: Offset(from.i64()?), entry: from.u64()? })
+        let mut cursor = Cursor(checksummed_bytes);
+        let key = (Uuid::from_bytes(cursor.array()?), cursor.i32()?);
+        Some(DurableEnd { key, end: Offset(cursor.i64()?), entry: cursor.u64()? })
     }
 }
 
 /// The file, and its content in memory.
 #[derive(Debug)]
-pub(super) struct DurableEnds {
+pub(super) struct DurableEndsFile {
     disk: Arc<dyn Disk>,
     path: PathBuf,
-    directory: Uuid,
-    table: Mutex<Table>,
+    directory_id: Uuid,
+    table: Mutex<SlotTable>,
 }
 
 #[derive(Debug, Default)]
-struct Table {
+struct SlotTable {
     bytes: Vec<u8>,
     /// The index and the content of each partition's slot.
-    slots: BTreeMap<Key, (usize, DurableEnd)>,
-    free: Vec<usize>,
+    slots: BTreeMap<TopicIdPartition, (usize, DurableEnd)>,
+    free_slots: Vec<usize>,
     /// The slots that have changed since the last write.
-    changed: Vec<usize>,
+    dirty_slots: Vec<usize>,
     /// All journal entries before this one are durable.
-    next_entry: u64,
+    next_sequence: u64,
     file: Option<Arc<dyn File>>,
     /// The last write failed, and that was logged.
     has_failed: bool,
 }
 
-impl DurableEnds {
-    /// Reads the file of the log directory `dir`. One that is missing or unreadable claims nothing.
-    pub fn read(disk: &Arc<dyn Disk>, dir: &Path, directory: Uuid) -> DurableEnds {
+impl DurableEndsFile {
+    /// Reads the `durable-ends` file of the log directory `dir`, which says how far the journal and each recently written partition are durable. A missing or unreadable file is treated as empty, because it only helps to tell damage from a torn write.
+    pub fn read(disk: &Arc<dyn Disk>, dir: &Path, directory_id: Uuid) -> DurableEndsFile {
         let path = dir.join(DURABLE_ENDS);
         let mut bytes = disk.read(&path, FILE_BYTES_MAX).unwrap_or_else(|error| {
             if error.kind() != io::ErrorKind::NotFound {
-                tracing::warn!(file = %path.display(), %error, "cannot read this file; {RISK}");
+                tracing::warn!(file = %path.display(), %error, "cannot read this file; {MISSING_FILE_RISK}");
             }
             Vec::new()
         });
+        // Drops an incomplete last slot. The first slot, which is about the journal itself, always exists.
         bytes.resize((bytes.len() / SLOT_BYTES).max(1) * SLOT_BYTES, 0);
 
-        let mut table = Table::default();
+        let mut table = SlotTable::default();
         for (index, slot) in bytes.chunks(SLOT_BYTES).enumerate() {
-            table.load(index, DurableEnd::decode(slot, directory));
+            table.load_slot(index, DurableEnd::decode(slot, directory_id));
         }
         table.bytes = bytes;
-        DurableEnds { disk: disk.clone(), path, directory, table: Mutex::new(table) }
+        DurableEndsFile { disk: disk.clone(), path, directory_id, table: Mutex::new(table) }
     }
 
-    /// The number of the first journal entry that is not known to be durable.
+    /// The sequence number of the first journal entry that is not known to be durable.
+    #[deprecated = "RN:pub:4279148:next_entry:next_sequence"]
     pub fn next_entry(&self) -> u64 {
-        self.table.lock().next_entry
+        self.table.lock().next_sequence
     }
 
     /// The ends of the partitions. The journal may have voided some of them.
@@ -125,125 +130,140 @@ impl DurableEnds {
         self.table.lock().slots.values().map(|(_, end)| *end).collect()
     }
 
-    /// Notes that a start has synced all entries before `next_entry`.
-    pub fn resume_at(&self, next_entry: u64) {
-        self.table.lock().next_entry = next_entry;
+    /// Records that startup has synced all journal entries before `next_sequence`.
+    pub fn resume_at(&self, next_sequence: u64) {
+        self.table.lock().next_sequence = next_sequence;
     }
 
-    /// Records that the journal is durable up to and including `entry`, which ends `members` at
-    /// these offsets.
+    /// Records in the `durable-ends` file that the journal is durable up to and including the entry `sequence`, and that each of `partitions` is durable up to its offset. The file is written but not synced.
     pub fn record_entry<'a>(
         &self,
-        entry: u64,
-        members: impl Iterator<Item = (&'a Member, Offset)>,
+        sequence: u64,
+        partitions: impl Iterator<Item = (&'a JournalPartition, Offset)>,
     ) {
         let mut table = self.table.lock();
-        table.next_entry = entry + 1;
-        let journal = DurableEnd { key: JOURNAL_KEY, end: Offset::ZERO, entry: entry + 1 };
-        table.put(0, &journal.encode(self.directory));
+        table.next_sequence = sequence + 1;
+        let journal_slot = DurableEnd { key: JOURNAL_KEY, end: Offset::ZERO, entry: sequence + 1 };
+        table.set_slot(0, &journal_slot.encode(self.directory_id));
 
-        for (member, end) in members {
-            self.raise(&mut table, member, end, entry);
+        for (partition, end_offset) in partitions {
+            self.raise_durable_end(&mut table, partition, end_offset, sequence);
         }
-        self.write(&mut table);
+        self.flush(&mut table);
     }
 
     /// Records that the segments of a partition are synced up to `end`. The caller keeps
     /// truncations of that partition away.
-    pub fn record_sync(&self, member: &Member, end: Offset) {
+    pub fn record_sync(&self, partition: &JournalPartition, end: Offset) {
         let mut table = self.table.lock();
-        let entry = table.next_entry;
-        self.raise(&mut table, member, end, entry);
-        self.write(&mut table);
+        let next_sequence = table.next_sequence;
+        self.raise_durable_end(&mut table, partition, end, next_sequence);
+        self.flush(&mut table);
     }
 
-    /// Frees the slots that the catalogue covers, now that it needs no entry before `start`.
+    /// Frees the slots that the catalogue covers, now that it needs no journal entry before `start`.
+    #[deprecated = "RN:pub:2220884:release:release_before"]
     pub fn release(&self, start: u64) {
         let mut table = self.table.lock();
-        let Table { slots, free, .. } = &mut *table;
+        let SlotTable { slots, free_slots, .. } = &mut *table;
         let covered = slots.extract_if(.., |_, (_, end)| end.entry < start);
-        free.extend(covered.map(|(_, (index, _))| index));
+        free_slots.extend(covered.map(|(_, (index, _))| index));
     }
 
-    fn raise(&self, table: &mut Table, member: &Member, end: Offset, entry: u64) {
+    /// Raises a partition's slot in the in-memory table to say that it was durable up to `end_offset` as of the journal entry `sequence`. Allocates a slot if it has none. Does nothing if an offset as high was already recorded.
+    fn raise_durable_end(
+        &self,
+        table: &mut SlotTable,
+        partition: &JournalPartition,
+        end_offset: Offset,
+        sequence: u64,
+    ) {
         // A commit and a sync of the segment may end in any order.
-        if member.recorded.fetch_max(end.0, Ordering::AcqRel) >= end.0 {
+        let recorded_end = partition.recorded_end.fetch_max(end_offset.0, Ordering::AcqRel);
+        if recorded_end >= end_offset.0 {
             return;
         }
 
-        let key = (member.topic_id, member.partition);
+        let key = (partition.topic_id, partition.index);
         let index = match table.slots.get(&key) {
             Some((index, _)) => *index,
-            None => table.free.pop().unwrap_or(table.bytes.len() / SLOT_BYTES),
+            None => table.free_slots.pop().unwrap_or(table.bytes.len() / SLOT_BYTES),
         };
-        let durable = DurableEnd { key, end, entry };
-        table.slots.insert(key, (index, durable));
-        table.put(index, &durable.encode(self.directory));
+        let durable_end = DurableEnd { key, end: end_offset, entry: sequence };
+        table.slots.insert(key, (index, durable_end));
+        table.set_slot(index, &durable_end.encode(self.directory_id));
     }
 
-    /// Writes the changed slots. A failure is only logged, because the records are durable anyway.
-    fn write(&self, table: &mut Table) {
-        if table.changed.is_empty() {
+    /// Writes the changed slots of the `durable-ends` file, without a sync. A failure is only logged, once in a series, because the records themselves are durable anyway.
+    fn flush(&self, table: &mut SlotTable) {
+        if table.dirty_slots.is_empty() {
             return;
         }
 
-        let written = table.write_changed(&*self.disk, &self.path);
-        if let Err(error) = &written
+        let result = table.write_dirty_slots(&*self.disk, &self.path);
+        if let Err(error) = &result
             && !table.has_failed
         {
-            tracing::warn!(file = %self.path.display(), %error, "cannot write this file; {RISK}");
+            tracing::warn!(file = %self.path.display(), %error, "cannot write this file; {MISSING_FILE_RISK}");
         }
-        table.has_failed = written.is_err();
+        table.has_failed = result.is_err();
     }
 }
 
 /// What it means to be without the file.
-const RISK: &str = "after a crash, damage to the newest records may look like an unfinished write";
+const MISSING_FILE_RISK: &str =
+    "after a crash, damage to the newest records may look like an unfinished write";
 
-impl Table {
-    /// Takes over a slot that was read from the file. `None` if it is invalid.
-    fn load(&mut self, index: usize, slot: Option<DurableEnd>) {
-        self.next_entry = self.next_entry.max(slot.map_or(0, |slot| slot.entry));
+impl SlotTable {
+    /// Adds the slot at `index` of the `durable-ends` file to the table. `slot` is `None` if it is invalid. Keeps the newest slot of each partition, and marks the others as free.
+    fn load_slot(&mut self, index: usize, slot: Option<DurableEnd>) {
+        self.next_sequence = self.next_sequence.max(slot.map_or(0, |slot| slot.entry));
         if index == 0 {
+            // The first slot names no partition.
             return;
         }
 
         let Some(slot) = slot else {
-            self.free.push(index);
+            self.free_slots.push(index);
             return;
         };
         // A freed slot keeps its content, so a partition may have older ones too.
         match self.slots.get(&slot.key).copied() {
-            Some((_, other)) if (other.entry, other.end) >= (slot.entry, slot.end) => {
-                self.free.push(index);
+            Some((_, current)) if (current.entry, current.end) >= (slot.entry, slot.end) => {
+                self.free_slots.push(index);
             }
-            older => {
-                self.free.extend(older.map(|(index, _)| index));
+            outdated => {
+                self.free_slots.extend(outdated.map(|(index, _)| index));
                 self.slots.insert(slot.key, (index, slot));
             }
         }
     }
 
-    fn put(&mut self, index: usize, slot: &[u8]) {
+    /// Stores the encoded `slot` at `index` in the in-memory copy of the file, which grows if necessary, and marks it for the next write.
+    fn set_slot(&mut self, index: usize, slot: &[u8]) {
         let end = (index + 1) * SLOT_BYTES;
         self.bytes.resize(self.bytes.len().max(end), 0);
-        if let Some(place) = self.bytes.get_mut(index * SLOT_BYTES..end) {
-            place.copy_from_slice(slot);
+        if let Some(slot_bytes) = self.bytes.get_mut(index * SLOT_BYTES..end) {
+            slot_bytes.copy_from_slice(slot);
         }
-        self.changed.push(index);
+        self.dirty_slots.push(index);
     }
 
-    /// Slots that are less than a page apart share a write.
-    fn write_changed(&mut self, disk: &dyn Disk, path: &Path) -> io::Result<()> {
-        let mut changed = std::mem::take(&mut self.changed);
-        changed.sort_unstable();
+    /// Writes the changed slots to their positions in the file, which is opened on first use. Slots that are less than a page apart share a write.
+    fn write_dirty_slots(&mut self, disk: &dyn Disk, path: &Path) -> io::Result<()> {
+        let mut dirty_slots = std::mem::take(&mut self.dirty_slots);
+        dirty_slots.sort_unstable();
         let file = match &self.file {
             Some(file) => file,
             None => self.file.insert(disk.open(path, OpenMode::Create)?),
         };
 
-        for run in changed.chunk_by(|one, next| (next - one) * SLOT_BYTES < PAGE_BYTES) {
-            let (Some(first), Some(last)) = (run.first(), run.last()) else { continue };
+        for nearby_slots in
+            dirty_slots.chunk_by(|previous, next| (next - previous) * SLOT_BYTES < PAGE_BYTES)
+        {
+            let (Some(first), Some(last)) = (nearby_slots.first(), nearby_slots.last()) else {
+                continue;
+            };
             let position = first * SLOT_BYTES;
             let bytes = self.bytes.get(position..(last + 1) * SLOT_BYTES).unwrap_or_default();
             file.write_all_at(&[IoSlice::new(bytes)], position as u64)?;

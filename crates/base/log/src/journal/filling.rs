@@ -7,50 +7,52 @@
 use super::Journal;
 use super::ring::{Filled, Gap};
 use crate::error::{self, LogError};
-use crate::timeline::timed;
+use crate::timeline::run_traced;
 
 impl Journal {
-    /// Fills the next gap, if there is one. A lack of disk space or file descriptors is no error.
-    pub(crate) fn fill_ahead(&self) -> Result<(), LogError> {
-        let Some(gap) = self.begin_filling()? else { return Ok(()) };
-        let (filled, _) = timed(&self.env, "filling", || gap.fill());
-        self.end_filling(filled).map(drop)
+    /// Writes the next step of zeros ahead of the journal's entries, if one is due. A lack of disk space or file descriptors is no error.
+    pub(crate) fn zero_fill_ahead(&self) -> Result<(), LogError> {
+        let Some(range) = self.begin_zero_fill()? else { return Ok(()) };
+        let (outcome, _) = run_traced(&self.env, "filling", || range.fill());
+        self.end_zero_fill(outcome).map(drop)
     }
 
-    /// Begins to fill the next gap, if there is one. The caller fills it and then calls
-    /// [`Journal::end_filling`].
-    pub(crate) fn begin_filling(&self) -> Result<Option<Gap>, LogError> {
+    /// Reserves the next range of a journal file to be filled with zeros, because a commit that has to grow its file takes twice as long. `None` if nothing should be filled now. The caller fills the range and then calls [`Journal::end_zero_fill`].
+    pub(crate) fn begin_zero_fill(&self) -> Result<Option<Gap>, LogError> {
         let mut writer = self.writer.lock();
-        error::check_fence(&self.fence)?;
+        error::ensure_not_fenced(&self.fatal_error)?;
         // The last free space of a full disk is kept for data, not for zeros.
-        if writer.is_filling || writer.is_growing || !writer.stuck.is_empty() || self.room.is_full()
+        if writer.is_zero_filling
+            || writer.is_growing_file
+            || !writer.failed_groups.is_empty()
+            || self.free_space.is_full()
         {
             return Ok(None);
         }
 
         match writer.ring.gap(&*self.env.disk) {
-            Ok(gap) => {
-                writer.is_filling = gap.is_some();
-                Ok(gap)
+            Ok(range) => {
+                writer.is_zero_filling = range.is_some();
+                Ok(range)
             }
-            Err(error) if error.is_passing() => Ok(None),
-            Err(error) => self.fencing(Err(error)),
+            Err(error) if error.is_transient() => Ok(None),
+            Err(error) => self.fence_dir_on_error(Err(error)),
         }
     }
 
-    /// Ends the filling of a gap. Returns false if there was no room for the zeros.
-    pub(crate) fn end_filling(&self, filled: Filled) -> Result<bool, LogError> {
+    /// Ends the preallocation of a range of a journal file with zeros, and wakes the commits that wait for it. Returns false if disk space or a file descriptor was lacking, which is harmless. Any other error fences the log directory.
+    pub(crate) fn end_zero_fill(&self, outcome: Filled) -> Result<bool, LogError> {
         let mut writer = self.writer.lock();
-        writer.is_filling = false;
-        self.changed.notify_all();
-        match filled.result {
+        writer.is_zero_filling = false;
+        self.writer_changed.notify_all();
+        match outcome.result {
             Ok(()) => {
-                writer.ring.note_filled(&filled.gap);
-                self.room.take(filled.gap.len);
+                writer.ring.note_filled(&outcome.range);
+                self.free_space.take(outcome.range.len);
                 Ok(true)
             }
-            Err(error) if error.is_passing() => Ok(false),
-            Err(error) => self.fencing(Err(error)),
+            Err(error) if error.is_transient() => Ok(false),
+            Err(error) => self.fence_dir_on_error(Err(error)),
         }
     }
 }

@@ -6,11 +6,10 @@
 //! that only means another replay. Directories and files that the crash took are created again.
 //! Partitions that were forgotten are not.
 //!
-//! A start succeeds even if the disk has no room for this. Whatever is missing from a partition is
-//! written later ([`write_left`]). Until then, the partition is not opened and the journal is kept.
+//! A start succeeds even if the disk has no space for this. Whatever is missing from a partition is written later ([`replay_unwritten`]). Until then, the partition is not opened and the journal is kept.
 //!
 //! The journal is read one window at a time. First, the records of the window are processed in
-//! order. Then its writes are done, partition by partition ([`super::rewrite`]), and only then does
+//! order. Then its writes are done, partition by partition ([`super::rewrite_in_place`]), and only then does
 //! the catalogue learn what they made durable. The delay does no harm: whatever invalidates an
 //! earlier write also has it forgotten, so that it is not replayed.
 
@@ -22,10 +21,10 @@ use std::time::Duration;
 use env::Disk;
 use records::Offset;
 
-use super::chain::{Chain, IntactEntry, JournalDamage, RecordLocation};
-use super::entry::{HEADER_LEN, Record, records_with_ends};
-use super::rewrite::{self, PartitionReplay, Write};
-use crate::catalogue::{Catalogue, CatalogueEntry, Key};
+use super::chain::{EntryChain, IntactEntry, JournalDamage, RecordLocation};
+use super::entry::{HEADER_LEN, JournalRecord, decode_records_with_ends};
+use super::rewrite::{self, PartitionReplay, SegmentWrite};
+use crate::catalogue::{Catalogue, CatalogueEntry, TopicIdPartition};
 use crate::error::LogError;
 
 /// How much of the journal is read before its writes are done. It may be exceeded by one entry. The
@@ -36,32 +35,46 @@ const WINDOW_BYTES: usize = if cfg!(test) { 10_000 } else { 32 << 20 };
 #[derive(Debug, Default)]
 pub(crate) struct ReplayReport {
     /// Partitions that the journal had records of.
-    pub partitions: BTreeSet<Key>,
-    /// Partitions with records that are still only in the journal, because the disk has no room for
-    /// them.
-    pub unwritten: BTreeSet<Key>,
+    pub partitions: BTreeSet<TopicIdPartition>,
+    /// Partitions with records that are still only in the journal, because the disk has no space for them.
+    pub unwritten: BTreeSet<TopicIdPartition>,
     /// Number of entries.
+    #[deprecated = "RN:pub:5521480:entries:entry_count"]
     pub entries: usize,
     /// The segments are not synced yet, and the journal is needed until they are.
+    #[deprecated = "RN:pub:795005:unsynced:needs_sync"]
     pub unsynced: bool,
     /// Bytes written into segments.
+    #[deprecated = "RN:pub:878835:bytes:bytes_written"]
     pub bytes: u64,
     /// Writes were skipped because the partition directory belongs to another topic.
+    #[deprecated = "RN:pub:1546707:skipped:has_skipped_writes"]
     pub skipped: bool,
     /// Entries that are damaged or missing.
     pub damage: Vec<JournalDamage>,
     /// How far partitions were durable according to [`super::durable_ends`]. The catalogue does not
     /// have these ends yet.
-    pub durable_ends: BTreeMap<Key, Offset>,
-    /// How long it took to find the entries, to sync the last one, and to write.
-    pub took: [Duration; 3],
+    pub durable_ends: BTreeMap<TopicIdPartition, Offset>,
+    #[deprecated = "RN:pub:641604:took:times"]
+    pub took: ReplayTimes,
+}
+
+/// How long the steps of opening the journal took.
+#[derive(Debug, Default)]
+pub(crate) struct ReplayTimes {
+    /// Finding the entries.
+    pub read: Duration,
+    /// Syncing the last journal file.
+    pub sync: Duration,
+    /// Writing into the segments.
+    pub write: Duration,
 }
 
 impl ReplayReport {
-    /// Logs what was replayed, what was damaged, and what the disk had no room for.
-    pub(crate) fn report(&self, dir: &Path) {
+    /// Logs the result of replaying the write-ahead journal of the log directory `dir`: what was replayed, what was damaged, and what the disk had no space for.
+    pub(crate) fn log_summary(&self, dir: &Path) {
         for damage in &self.damage {
-            let (first, last) = damage.entries;
+            let (first, last) = (damage.first_sequence, damage.last_sequence);
             tracing::error!(
                 file = %damage.path.display(), position = damage.position, first, last,
                 "durable journal entries are damaged or missing; records that were only there are \
@@ -69,10 +82,11 @@ impl ReplayReport {
             );
         }
         if self.entries > 0 {
-            let [looked, synced, wrote] = self.took.map(|took| took.as_millis());
+            let [read_ms, sync_ms, write_ms] =
+                [self.took.read, self.took.sync, self.took.write].map(|time| time.as_millis());
             tracing::info!(
                 dir = %dir.display(), entries = self.entries, bytes = self.bytes,
-                partitions = self.partitions.len(), look_ms = looked, sync_ms = synced, write_ms = wrote,
+                partitions = self.partitions.len(), look_ms = read_ms, sync_ms, write_ms,
                 "journal replayed into the segments"
             );
         }
@@ -86,75 +100,73 @@ impl ReplayReport {
     }
 }
 
-/// Replays the chain and updates the catalogue.
+/// Replays the entries of the write-ahead journal: writes their batches into the segments again, and updates each partition's offsets in `catalogue`. Normally leaves the sync of the segments to the next checkpoint.
 pub(super) fn replay(
     disk: &dyn Disk,
     dir: &Path,
-    chain: &Chain,
+    chain: &EntryChain,
     catalogue: &mut Catalogue,
 ) -> Result<ReplayReport, LogError> {
-    let mut replay = Replay::new(disk, dir, chain, catalogue);
-    replay.done.damage.clone_from(&chain.damage);
+    let mut replay = JournalReplay::new(disk, dir, chain, catalogue);
+    replay.report.damage.clone_from(&chain.damage);
     replay.run()?;
-    let is_sound = replay.done.damage.is_empty() && !replay.done.skipped;
-    if is_sound || !replay.done.unwritten.is_empty() {
+    let is_journal_intact = replay.report.damage.is_empty() && !replay.report.skipped;
+    if is_journal_intact || !replay.report.unwritten.is_empty() {
         // A start does not wait for a sync. The next checkpoint does it.
-        replay.done.unsynced = replay.done.entries > 0;
+        replay.report.unsynced = replay.report.entries > 0;
     } else {
         // The rest of a damaged journal is not relied on for another replay.
-        rewrite::sync(disk, dir, &replay.partitions)?;
+        rewrite::sync_replayed_files(disk, dir, &replay.partitions)?;
     }
-    Ok(replay.done)
+    Ok(replay.report)
 }
 
-/// Replays the chain for partitions that the disk had no room for at the start. Returns those that
-/// it still has no room for.
-pub(super) fn write_left(
+/// Replays the entries of the write-ahead journal again, only for the `unwritten` partitions, which the disk had no space for at startup, and syncs them. Returns those that still do not fit.
+pub(super) fn replay_unwritten(
     disk: &dyn Disk,
     dir: &Path,
-    chain: &Chain,
+    chain: &EntryChain,
     mut catalogue: Catalogue,
-    unwritten: &BTreeSet<Key>,
-) -> Result<BTreeSet<Key>, LogError> {
-    let mut replay = Replay::new(disk, dir, chain, &mut catalogue);
-    replay.only = Some(unwritten);
+    unwritten: &BTreeSet<TopicIdPartition>,
+) -> Result<BTreeSet<TopicIdPartition>, LogError> {
+    let mut replay = JournalReplay::new(disk, dir, chain, &mut catalogue);
+    replay.partition_filter = Some(unwritten);
     replay.run()?;
     // The other partitions are in use, or may be deleted meanwhile.
     replay.partitions.retain(|partition| unwritten.contains(&partition.key));
-    rewrite::sync(disk, dir, &replay.partitions)?;
-    Ok(replay.done.unwritten)
+    rewrite::sync_replayed_files(disk, dir, &replay.partitions)?;
+    Ok(replay.report.unwritten)
 }
 
-struct Replay<'a> {
+struct JournalReplay<'a> {
     disk: &'a dyn Disk,
     dir: &'a Path,
-    chain: &'a Chain,
+    chain: &'a EntryChain,
     catalogue: &'a mut Catalogue,
-    /// Index in `partitions` for each log number.
-    named: BTreeMap<u32, usize>,
-    places: BTreeMap<Key, usize>,
+    /// Index in `partitions` for each log id.
+    index_by_log_id: BTreeMap<u32, usize>,
+    index_by_key: BTreeMap<TopicIdPartition, usize>,
     partitions: Vec<PartitionReplay>,
-    /// The catalogue entry that the last forget record removed, with the number of that journal entry and the partition. Marks in the
-    /// same journal entry mean a truncation, and restore the epochs from it.
-    cut: Option<(u64, Key, CatalogueEntry)>,
-    window: Window,
+    /// The catalogue entry that the last forget record removed, with the sequence number of that journal entry and the partition. Checkpoint offsets in the same journal entry mean a truncation, and restore the epochs from it.
+    last_forgotten: Option<(u64, TopicIdPartition, CatalogueEntry)>,
+    window: ReplayWindow,
     /// If set, only these partitions are written.
-    only: Option<&'a BTreeSet<Key>>,
-    done: ReplayReport,
+    partition_filter: Option<&'a BTreeSet<TopicIdPartition>>,
+    report: ReplayReport,
 }
 
 /// The part of the journal whose writes are not done yet.
 #[derive(Debug, Default)]
-struct Window {
+struct ReplayWindow {
     bytes: Vec<u8>,
-    filled: usize,
+    used_len: usize,
 }
 
-impl Window {
-    /// Extends the window by `len` bytes and returns their range. They still hold old data.
+impl ReplayWindow {
+    /// Extends the used part of the buffer by `len` bytes, for the next journal entry, and returns their range. They still hold old data.
     fn grow(&mut self, len: usize) -> Range<usize> {
-        let range = self.filled..self.filled + len;
-        self.filled = range.end;
+        let range = self.used_len..self.used_len + len;
+        self.used_len = range.end;
         if self.bytes.len() < range.end {
             self.bytes.reserve_exact(range.end.max(WINDOW_BYTES) - self.bytes.len());
             self.bytes.resize(range.end, 0);
@@ -163,166 +175,192 @@ impl Window {
     }
 }
 
-impl<'a> Replay<'a> {
+impl<'a> JournalReplay<'a> {
+    /// Prepares to replay the journal entries in `chain` into the log directory `dir`. The replay updates `catalogue`, the stored state of all partitions.
     fn new(
         disk: &'a dyn Disk,
         dir: &'a Path,
-        chain: &'a Chain,
+        chain: &'a EntryChain,
         catalogue: &'a mut Catalogue,
-    ) -> Replay<'a> {
-        Replay {
+    ) -> JournalReplay<'a> {
+        JournalReplay {
             disk,
             dir,
             chain,
             catalogue,
-            named: BTreeMap::new(),
-            places: BTreeMap::new(),
+            index_by_log_id: BTreeMap::new(),
+            index_by_key: BTreeMap::new(),
             partitions: Vec::new(),
-            cut: None,
-            window: Window::default(),
-            only: None,
-            done: ReplayReport::default(),
+            last_forgotten: None,
+            window: ReplayWindow::default(),
+            partition_filter: None,
+            report: ReplayReport::default(),
         }
     }
 
-    /// Reads and applies all entries of the chain in order, and does the writes that are left in the last window.
+    /// Reads and applies all journal entries in order. Their writes to segments are collected and done in bulk, and the last of them at the end.
     fn run(&mut self) -> Result<(), LogError> {
         let chain = self.chain;
         let mut previous_scope = None;
-        for found in &chain.entries {
-            let scope = (found.file, found.header.life);
-            // Log numbers are valid only within one file of one process.
-            if previous_scope.replace(scope) != Some(scope) {
-                self.named.clear();
+        for entry in &chain.entries {
+            let scope = (entry.file, entry.header.life);
+            // The short ids that stand for partitions are valid only within one file of one process.
+            if previous_scope != Some(scope) {
+                self.index_by_log_id.clear();
             }
-            self.read(found)?;
-            self.done.entries += 1;
+            previous_scope = Some(scope);
+            self.replay_entry(entry)?;
+            self.report.entries += 1;
         }
-        self.write()
+        self.flush_writes()
     }
 
-    /// Reads an entry and applies its records. If the window is full, does its writes first.
-    fn read(&mut self, found: &IntactEntry) -> Result<(), LogError> {
-        let len = usize::try_from(found.header.len).unwrap_or(0);
-        if self.window.filled + len > WINDOW_BYTES {
-            self.write()?;
+    /// Reads a journal entry into the replay's buffer, and applies its records. Writes to segments are only queued, and refer to that buffer. If it is full, does the queued writes first.
+    fn replay_entry(&mut self, entry: &IntactEntry) -> Result<(), LogError> {
+        let len = usize::try_from(entry.header.len).unwrap_or(0);
+        if self.window.used_len + len > WINDOW_BYTES {
+            self.flush_writes()?;
         }
 
         let range = self.window.grow(len);
-        // Taken out of `self`, which `apply` changes.
+        // Taken out of `self`, which applying a record changes.
         let mut bytes = std::mem::take(&mut self.window.bytes);
-        let entry = bytes.get_mut(range.clone()).unwrap_or_default();
-        self.chain.load(found, entry)?;
+        let entry_bytes = bytes.get_mut(range.clone()).unwrap_or_default();
+        self.chain.load(entry, entry_bytes)?;
 
-        let body = entry.get(HEADER_LEN..).unwrap_or_default();
-        for (nth, (record, end)) in records_with_ends(body).enumerate() {
+        let body = entry_bytes.get(HEADER_LEN..).unwrap_or_default();
+        for (record_index, (record, end)) in decode_records_with_ends(body).enumerate() {
             let Some(record) = record else { break };
             let end = range.start + HEADER_LEN + end;
-            self.apply(&record, end, found.header.life, (found.header.sequence, nth));
+            self.apply_record(
+                &record,
+                end,
+                entry.header.life,
+                (entry.header.sequence, record_index),
+            );
         }
 
         self.window.bytes = bytes;
         Ok(())
     }
 
-    /// Applies a record, which ends at `end` in the window.
-    fn apply(&mut self, record: &Record<'_>, end: usize, life: u64, place: RecordLocation) {
+    /// Applies one record of the write-ahead journal, which ends at `record_end` in the replay's buffer. A definition binds a short log id to a partition. A write is queued unless a later forget record voids it. `CheckpointOffsets` raise the partition's checkpoint offsets in the catalogue, and a forget record for a whole partition removes it there.
+    fn apply_record(
+        &mut self,
+        record: &JournalRecord<'_>,
+        record_end: usize,
+        process_nonce: u64,
+        location: RecordLocation,
+    ) {
+        let (sequence, _) = location;
         match *record {
             // The catalogue was written after this record, and already reflects it.
-            Record::Marks { .. } | Record::Forget { .. } if place.0 < self.catalogue.marks_from => {
+            JournalRecord::Marks { .. } | JournalRecord::Forget { .. }
+                if sequence < self.catalogue.marks_from => {}
+            JournalRecord::Define { log_id, topic_id, partition, topic } => {
+                self.bind_log_id(log_id, (topic_id, partition), topic);
             }
-            Record::Define { log, topic_id, partition, topic } => {
-                self.define(log, (topic_id, partition), topic);
-            }
-            Record::Write { log, base, position, batches } => {
-                let batches = end.saturating_sub(batches.len())..end;
-                self.find_definition(life, log);
+            JournalRecord::Write { log_id, base_offset, position, batches } => {
+                let batches = record_end.saturating_sub(batches.len())..record_end;
+                self.recover_definition(process_nonce, log_id);
                 // The definition was in a damaged entry, and there is no other. So nobody knows
                 // whose batches these are.
-                let Some(index) = self.named.get(&log) else { return };
+                let Some(index) = self.index_by_log_id.get(&log_id) else { return };
                 let Some(partition) = self.partitions.get_mut(*index) else { return };
-                let is_wanted = self.only.is_none_or(|only| only.contains(&partition.key));
-                if is_wanted && !is_forgotten(self.chain, partition.key, base, place) {
-                    partition.add(Write { base, position, batches });
+                let is_selected =
+                    self.partition_filter.is_none_or(|keys| keys.contains(&partition.key));
+                if is_selected && !is_forgotten(self.chain, partition.key, base_offset, location) {
+                    partition.add(SegmentWrite { base: base_offset, position, batches });
                 }
             }
-            Record::Marks { log, marks } => {
-                self.find_definition(life, log);
-                let index = self.named.get(&log);
-                if let Some(named) = index.and_then(|index| self.partitions.get(*index)) {
-                    // Marks only rise, unless the log is truncated. Then the partition was
-                    // forgotten first.
-                    let listed = self.catalogue.entry(named.key, &named.topic);
-                    listed.marks = listed.marks.highest(marks);
-                    listed.rest = None;
-                    if let Some((_, _, before)) =
-                        self.cut.take_if(|(entry, key, _)| (*entry, *key) == (place.0, named.key))
+            JournalRecord::Marks { log_id, offsets } => {
+                self.recover_definition(process_nonce, log_id);
+                let index = self.index_by_log_id.get(&log_id);
+                if let Some(partition_replay) = index.and_then(|index| self.partitions.get(*index))
+                {
+                    // Offsets only rise, unless the log is truncated. Then the partition was forgotten first.
+                    let entry = self.catalogue.entry(partition_replay.key, &partition_replay.topic);
+                    entry.marks = entry.marks.highest(offsets);
+                    entry.rest = None;
+                    if let Some((_, _, old_entry)) =
+                        self.last_forgotten.take_if(|(forgotten_in, key, _)| {
+                            (*forgotten_in, *key) == (sequence, partition_replay.key)
+                        })
                     {
-                        listed.keep_epochs(&before);
-                        listed.is_damaged = before.is_damaged;
+                        entry.keep_epochs(&old_entry);
+                        entry.is_damaged = old_entry.is_damaged;
                     }
                 }
             }
-            Record::Forget { below, .. } if below < Offset::MAX => {}
-            Record::Forget { topic_id, partition, .. } => {
-                // If the partition was only truncated, its new marks follow in the same entry.
+            // This only voids writes, which is checked for each write above.
+            JournalRecord::Forget { below, .. } if below < Offset::MAX => {}
+            JournalRecord::Forget { topic_id, partition, .. } => {
+                // If the partition was only truncated, its new offsets follow in the same entry.
                 let key = (topic_id, partition);
-                self.cut = self.catalogue.remove(key).map(|listed| (place.0, key, listed));
+                self.last_forgotten =
+                    self.catalogue.remove(key).map(|entry| (sequence, key, entry));
             }
         }
     }
 
-    /// Binds the log number `log` to a partition, and creates that partition's replay state if it is new.
-    fn define(&mut self, log: u32, key: Key, topic: &str) {
-        let known = self.places.get(&key).copied();
-        let is_same =
-            |index: &usize| self.partitions.get(*index).is_some_and(|it| it.topic == topic);
-        let index = known.filter(is_same).unwrap_or_else(|| {
+    /// Binds the short id `log_id`, which journal records use, to a partition. Creates that partition's replay state if it is new, or has another topic name than before.
+    fn bind_log_id(&mut self, log_id: u32, key: TopicIdPartition, topic: &str) {
+        let existing_index = self.index_by_key.get(&key).copied();
+        let has_same_topic = |index: &usize| {
+            self.partitions.get(*index).is_some_and(|partition| partition.topic == topic)
+        };
+        let index = existing_index.filter(has_same_topic).unwrap_or_else(|| {
             self.partitions.push(PartitionReplay::new(self.dir, key, topic, &self.chain.owners));
             self.partitions.len() - 1
         });
-        self.places.insert(key, index);
-        self.named.insert(log, index);
+        self.index_by_key.insert(key, index);
+        self.index_by_log_id.insert(log_id, index);
     }
 
-    /// If the definition of `log` for this file is in a damaged entry, takes it from another entry.
-    fn find_definition(&mut self, life: u64, log: u32) {
+    /// Binds `log_id` to its partition if the current journal file has not defined it, because that definition is in a damaged entry. Takes the definition from another entry of the same process.
+    fn recover_definition(&mut self, process_nonce: u64, log_id: u32) {
         let chain = self.chain;
-        if !self.named.contains_key(&log)
-            && let Some((key, topic)) = chain.defined.get(&(life, log))
+        if !self.index_by_log_id.contains_key(&log_id)
+            && let Some((key, topic)) = chain.defined.get(&(process_nonce, log_id))
         {
-            self.define(log, *key, topic);
+            self.bind_log_id(log_id, *key, topic);
         }
     }
 
-    /// Does the writes of the window, and updates the catalogue with what they made durable.
-    fn write(&mut self) -> Result<(), LogError> {
-        let bytes = self.window.bytes.get(..self.window.filled).unwrap_or_default();
+    /// Does the queued writes from the journal to the segments, and raises each partition's durable end in the catalogue. A partition that gets records beyond its recovery point, or lacks disk space, no longer counts as closed cleanly.
+    fn flush_writes(&mut self) -> Result<(), LogError> {
+        let bytes = self.window.bytes.get(..self.window.used_len).unwrap_or_default();
         let threads = self.disk.threads_max();
-        let done = rewrite::write_due(self.disk, threads, &mut self.partitions, bytes)?;
-        self.window.filled = 0;
-        self.done.bytes += done.bytes;
-        self.done.skipped |= done.skipped;
+        let stats = rewrite::write_pending(self.disk, threads, &mut self.partitions, bytes)?;
+        self.window.used_len = 0;
+        self.report.bytes += stats.bytes;
+        self.report.skipped |= stats.skipped;
 
         for partition in &mut self.partitions {
-            if let Some(end) = partition.take_end() {
-                let listed = self.catalogue.entry(partition.key, &partition.topic);
-                listed.marks.durable_end = listed.marks.durable_end.max(end);
-                if partition.lacks_room || end > listed.marks.recovery_point {
-                    listed.rest = None;
+            if let Some(end_offset) = partition.take_end() {
+                let entry = self.catalogue.entry(partition.key, &partition.topic);
+                entry.marks.durable_end = entry.marks.durable_end.max(end_offset);
+                if partition.lacks_room || end_offset > entry.marks.recovery_point {
+                    entry.rest = None;
                 }
                 if partition.lacks_room {
-                    self.done.unwritten.insert(partition.key);
+                    self.report.unwritten.insert(partition.key);
                 }
-                self.done.partitions.insert(partition.key);
+                self.report.partitions.insert(partition.key);
             }
         }
         Ok(())
     }
 }
 
-/// Whether a later record says that this write must not be replayed.
-fn is_forgotten(chain: &Chain, key: Key, base: Offset, place: RecordLocation) -> bool {
-    let mut forgotten = chain.forgotten.get(&key).into_iter().flatten();
-    forgotten.any(|(at, below)| place < *at && base < *below)
+/// Whether a forget record after `location` says that a write to this segment must not be replayed.
+fn is_forgotten(
+    chain: &EntryChain,
+    key: TopicIdPartition,
+    base_offset: Offset,
+    location: RecordLocation,
+) -> bool {
+    let mut forget_records = chain.forgotten.get(&key).into_iter().flatten();
+    forget_records
+        .any(|(forget_location, below)| location < *forget_location && base_offset < *below)
 }

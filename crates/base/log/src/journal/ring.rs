@@ -21,348 +21,393 @@ use env::disk::{OpenMode, PAGE_BYTES};
 use env::{Disk, File};
 
 use super::buffer;
-use super::entry::{self, ALIGNMENT, Header};
+use super::entry::{self, ALIGNMENT, EntryHeader};
 use crate::error::LogError;
 use crate::files;
 use crate::names::JOURNAL;
 
 /// A file is filled ahead by as much as it already holds, within these bounds.
-const AHEAD_MIN: u64 = 64 << 10;
-const AHEAD_MAX: u64 = 4 << 20;
+const FILL_AHEAD_MIN: u64 = 64 << 10;
+const FILL_AHEAD_MAX: u64 = 4 << 20;
 
 /// The size of one step of filling. A commit to the same file has to wait for a step to end.
-const FILL_BYTES: u64 = 128 << 10;
+const FILL_STEP_BYTES: u64 = 128 << 10;
 
 #[derive(Debug)]
-struct Slot {
-    /// See [`Slot::descriptor`].
+struct RingFile {
+    /// See [`RingFile::exclusive_descriptor`].
     descriptors: Vec<Arc<dyn File>>,
     path: Arc<Path>,
     /// The file holds entries or zeros up to this position.
-    filled: u64,
-    /// Number of the last entry in the file, if it has any.
-    last: Option<u64>,
+    filled_len: u64,
+    /// Sequence number of the last entry in the file, if it has any.
+    last_sequence: Option<u64>,
 }
 
-impl Slot {
+impl RingFile {
     /// Returns a descriptor of the file that nobody else uses, and opens one if necessary. The kernel reports a failed write-back once
     /// to each descriptor, so of two syncs that share one, the wrong one might get the error.
-    fn descriptor(&mut self, disk: &dyn Disk) -> Result<Arc<dyn File>, LogError> {
-        if let Some(free) = self.descriptors.iter().find(|file| Arc::strong_count(file) == 1) {
-            return Ok(free.clone());
+    fn exclusive_descriptor(&mut self, disk: &dyn Disk) -> Result<Arc<dyn File>, LogError> {
+        if let Some(unused) = self.descriptors.iter().find(|file| Arc::strong_count(file) == 1) {
+            return Ok(unused.clone());
         }
         let opened = disk.open(&self.path, OpenMode::Direct);
-        let file = opened.map_err(|error| LogError::of_write(&self.path, "open", error))?;
+        let file = opened.map_err(|error| LogError::from_write(&self.path, "open", error))?;
         Ok(self.descriptors.push_mut(file).clone())
     }
 
-    /// Whether the file has entries from `start` on.
-    fn is_needed(&self, start: u64) -> bool {
-        self.last.is_some_and(|last| last >= start)
+    /// Whether the file has entries from the sequence number `first_needed` on.
+    fn is_needed(&self, first_needed: u64) -> bool {
+        self.last_sequence.is_some_and(|last_sequence| last_sequence >= first_needed)
     }
 }
 
 /// All files, and the position of the next entry.
 #[derive(Debug)]
-pub(super) struct Ring {
+pub(super) struct FileRing {
     dir: PathBuf,
     /// An entry that would end after this position goes into another file.
     file_bytes: u64,
-    slots: Vec<Slot>,
-    current: Option<usize>,
+    files: Vec<RingFile>,
+    current_index: Option<usize>,
     position: u64,
     /// Counts how often another file was begun.
-    turn: u64,
-    /// Whole entries may follow `position`, whose numbers will be used again.
+    file_generation: u64,
+    /// Intact entries may follow `position`, whose sequence numbers will be used again.
     has_orphans: bool,
-    /// Number of the first entry that is needed.
-    start: u64,
+    /// Sequence number of the first entry that is needed.
+    first_needed: u64,
 }
 
 /// Where an entry is written: a file of the ring, and a position in it.
 #[derive(Clone, Debug)]
 pub(super) struct EntryLocation {
     /// Changes whenever another file is begun.
+    #[deprecated = "RN:pub:2146796:turn:file_generation"]
     pub turn: u64,
-    slot: usize,
+    file_index: usize,
     file: Arc<dyn File>,
     path: Arc<Path>,
     position: u64,
-    /// The file holds entries or zeros up to `filled`, and may be filled up to `filled_max`.
-    filled: u64,
-    filled_max: u64,
+    /// The file holds entries or zeros up to `filled_len`, and may be filled up to `filled_len_max`.
+    filled_len: u64,
+    filled_len_max: u64,
 }
 
 /// How far the files are filled ahead of the entries.
 struct FillProgress {
     /// The file to fill, or `None` if it does not exist yet.
-    slot: Option<usize>,
+    file_index: Option<usize>,
     /// How many filled bytes are left for entries, and how many there should be.
-    left: u64,
-    ahead: u64,
+    available_bytes: u64,
+    target_bytes: u64,
 }
 
 /// A range after the filled part of a file, which is to be filled with zeros.
 #[derive(Debug)]
+#[deprecated = "RN:pub:1466451:Gap:ZeroFillRange"]
 pub struct Gap {
-    slot: usize,
+    file_index: usize,
     file: Arc<dyn File>,
     path: Arc<Path>,
     position: u64,
     pub(super) len: u64,
 }
 
-/// The result of filling a gap.
+/// The result of filling a range with zeros.
 #[derive(Debug)]
+#[deprecated = "RN:pub:1078275:Filled:ZeroFillOutcome"]
 pub struct Filled {
-    pub(super) gap: Gap,
+    pub(super) range: Gap,
     pub(super) result: Result<(), LogError>,
 }
 
-impl Ring {
-    /// Opens the existing files. Entries from `start` on are needed. `last_entries` has the last
-    /// entry of each file that has any.
+impl FileRing {
+    /// Opens the existing files of the journal in `dir`, which are reused as a ring. Entries from the sequence number `first_needed` on must be kept. `last_sequences` has the last entry of each file that has any. The next entry begins another file.
     pub fn open(
         disk: &dyn Disk,
         dir: &Path,
         file_bytes: u64,
-        start: u64,
-        last_entries: &BTreeMap<PathBuf, u64>,
-    ) -> Result<Ring, LogError> {
-        let mut slots = Vec::new();
-        for path in paths(disk, dir)? {
-            let failed = |error| LogError::io(&path, "open", error);
-            let file = disk.open(&path, OpenMode::Direct).map_err(failed)?;
-            let filled = file.len().map_err(failed)? / ALIGNMENT * ALIGNMENT;
-            let last = last_entries.get(&path).copied();
-            slots.push(Slot { descriptors: vec![file], path: path.into(), filled, last });
+        first_needed: u64,
+        last_sequences: &BTreeMap<PathBuf, u64>,
+    ) -> Result<FileRing, LogError> {
+        let mut ring_files = Vec::new();
+        for path in list_journal_files(disk, dir)? {
+            let to_error = |error| LogError::io(&path, "open", error);
+            let file = disk.open(&path, OpenMode::Direct).map_err(to_error)?;
+            let filled_len = file.len().map_err(to_error)? / ALIGNMENT * ALIGNMENT;
+            let last_sequence = last_sequences.get(&path).copied();
+            ring_files.push(RingFile {
+                descriptors: vec![file],
+                path: path.into(),
+                filled_len,
+                last_sequence,
+            });
         }
-        Ok(Ring {
+        Ok(FileRing {
             dir: dir.to_owned(),
             file_bytes,
-            slots,
-            current: None,
+            files: ring_files,
+            current_index: None,
             position: 0,
-            turn: 0,
+            file_generation: 0,
             has_orphans: false,
-            start,
+            first_needed,
         })
     }
 
     /// Sets the first entry that is needed, so that files with only earlier ones can be reused.
-    pub fn release(&mut self, start: u64) {
-        self.start = start;
+    #[deprecated = "RN:pub:5568764:release:release_before"]
+    pub fn release(&mut self, first_needed: u64) {
+        self.first_needed = first_needed;
     }
 
-    /// Size of the files with entries that are needed. The current file counts up to its last
-    /// entry.
+    /// The size of the journal files that have entries which a restart would replay. The current file counts up to its last entry.
+    #[deprecated = "RN:pub:5951990:held_bytes:retained_bytes"]
     pub fn held_bytes(&self) -> u64 {
-        let held = self.slots.iter().enumerate();
-        held.filter(|(n, slot)| Some(*n) == self.current || slot.is_needed(self.start))
-            .map(|(n, slot)| if Some(n) == self.current { self.position } else { slot.filled })
-            .sum()
+        let mut bytes = 0;
+        for (index, ring_file) in self.files.iter().enumerate() {
+            if Some(index) == self.current_index {
+                bytes += self.position;
+            } else if ring_file.is_needed(self.first_needed) {
+                bytes += ring_file.filled_len;
+            }
+        }
+        bytes
     }
 
-    /// Whether an entry of `len` bytes would grow, truncate or begin a file.
+    /// Whether writing a journal entry of `len` bytes would begin, truncate or grow a file, and not just overwrite preallocated space.
+    #[deprecated = "RN:pub:3734677:exceeds_filled:needs_file_change"]
     pub fn exceeds_filled(&self, len: u64) -> bool {
-        let end = self.position + entry::footprint(len);
-        let current = self.current.and_then(|current| self.slots.get(current));
+        let end_position = self.position + entry::padded_len(len);
+        let current_file = self.current_index.and_then(|index| self.files.get(index));
         self.position == 0
             || self.has_orphans
-            || end > self.file_bytes
-            || current.is_none_or(|slot| end > slot.filled)
+            || end_position > self.file_bytes
+            || current_file.is_none_or(|ring_file| end_position > ring_file.filled_len)
     }
 
-    /// Returns where an entry of `len` bytes goes: after the last entry, or at the beginning of another file.
+    /// Returns where a journal entry of `len` bytes goes: after the last entry, or at the beginning of another file if it does not fit. That is a file whose entries are no longer needed, or a new one.
+    #[deprecated = "RN:pub:8612096:place:locate_next_entry"]
     pub fn place(&mut self, disk: &dyn Disk, len: u64) -> Result<EntryLocation, LogError> {
-        self.remove_orphans(disk)?;
+        self.remove_orphaned_entries(disk)?;
 
-        let end = self.position + entry::footprint(len);
-        let number = match self.current {
-            Some(current) if end <= self.file_bytes => current,
+        let end_position = self.position + entry::padded_len(len);
+        let file_index = match self.current_index {
+            Some(current_index) if end_position <= self.file_bytes => current_index,
             _ => {
-                let slot = match self.reusable() {
-                    Some(slot) => slot,
+                let next_index = match self.find_reusable_file() {
+                    Some(index) => index,
                     None => self.add_file(disk)?,
                 };
-                for slot in &mut self.slots {
-                    slot.descriptors.truncate(1);
+                // Closes the extra descriptors that overlapping commits have opened.
+                for ring_file in &mut self.files {
+                    ring_file.descriptors.truncate(1);
                 }
                 self.position = 0;
-                self.turn += 1;
-                self.current = Some(slot);
-                slot
+                self.file_generation += 1;
+                self.current_index = Some(next_index);
+                next_index
             }
         };
-        let Some(slot) = self.slots.get_mut(number) else { return Err(LogError::Closed) };
+        let Some(ring_file) = self.files.get_mut(file_index) else { return Err(LogError::Closed) };
         Ok(EntryLocation {
-            turn: self.turn,
-            slot: number,
-            file: slot.descriptor(disk)?,
-            path: slot.path.clone(),
+            turn: self.file_generation,
+            file_index,
+            file: ring_file.exclusive_descriptor(disk)?,
+            path: ring_file.path.clone(),
             position: self.position,
-            filled: slot.filled,
-            filled_max: self.file_bytes,
+            filled_len: ring_file.filled_len,
+            filled_len_max: self.file_bytes,
         })
     }
 
-    /// Moves the write position past `entry`, which goes where [`Ring::place`] last said.
-    pub fn advance(&mut self, entry: Header) {
-        self.position += entry.footprint();
+    /// Moves the write position past the entry with this `header`, which goes where [`FileRing::locate_next_entry`] last said.
+    pub fn advance(&mut self, header: EntryHeader) {
+        self.position += header.footprint();
     }
 
-    /// Moves the write position back to `place` after a failed write. `has_orphans` says that later entries may have been written after
-    /// it.
-    pub fn rewind(&mut self, place: &EntryLocation, has_orphans: bool) {
-        self.position = place.position;
-        self.has_orphans = has_orphans;
+    /// Moves the write position back to `location` after a failed write. `later_commits` were in flight after it, and may have left intact entries.
+    pub fn rewind(&mut self, location: &EntryLocation, later_commits: usize) {
+        self.position = location.position;
+        self.has_orphans = later_commits > 0;
     }
 
-    /// After a rewind, truncates and syncs the current file at the write position. This removes the entries that followed a failed one,
-    /// whose numbers will be used again.
-    fn remove_orphans(&mut self, disk: &dyn Disk) -> Result<(), LogError> {
+    /// After a failed write, truncates and syncs the current journal file at the write position. This removes the intact entries that followed the failed one, whose sequence numbers will be used again.
+    fn remove_orphaned_entries(&mut self, disk: &dyn Disk) -> Result<(), LogError> {
         if self.has_orphans
-            && let Some(slot) = self.current.and_then(|it| self.slots.get_mut(it))
+            && let Some(ring_file) = self.current_index.and_then(|index| self.files.get_mut(index))
         {
-            let file = slot.descriptor(disk)?;
+            let file = ring_file.exclusive_descriptor(disk)?;
             file.set_len(self.position)
-                .map_err(|error| LogError::of_write(&slot.path, "truncate", error))?;
-            file.sync_data().map_err(|error| LogError::io(&slot.path, "sync", error))?;
-            slot.filled = self.position;
+                .map_err(|error| LogError::from_write(&ring_file.path, "truncate", error))?;
+            file.sync_data().map_err(|error| LogError::io(&ring_file.path, "sync", error))?;
+            ring_file.filled_len = self.position;
             self.has_orphans = false;
         }
         Ok(())
     }
 
-    /// Notes that an entry is durable, and that its file has grown by `grown` bytes.
-    pub fn note_written(&mut self, place: &EntryLocation, entry: Header, grown: u64) {
-        if let Some(slot) = self.slots.get_mut(place.slot) {
-            slot.last = Some(entry.sequence);
-            slot.filled += grown;
+    /// Records that an entry is durable, and that its file has grown by `grown_bytes`.
+    #[deprecated = "RN:pub:8967382:note_written:record_written"]
+    pub fn note_written(
+        &mut self,
+        location: &EntryLocation,
+        header: EntryHeader,
+        grown_bytes: u64,
+    ) {
+        if let Some(ring_file) = self.files.get_mut(location.file_index) {
+            ring_file.last_sequence = Some(header.sequence);
+            ring_file.filled_len += grown_bytes;
         }
     }
 
     /// Whether the zeros ahead of the entries run short, so that the next step of filling is due. Each step is taken as soon as the
     /// entries have used up as much, because commits would have to wait for a burst of steps.
+    #[deprecated = "RN:pub:6160626:is_short:needs_zero_fill"]
     pub fn is_short(&self) -> bool {
-        self.lead().is_some_and(|lead| lead.left < lead.ahead - FILL_BYTES.min(lead.ahead / 2))
+        self.fill_progress().is_some_and(|progress| {
+            progress.available_bytes
+                < progress.target_bytes - FILL_STEP_BYTES.min(progress.target_bytes / 2)
+        })
     }
 
-    /// Returns the next range to fill. If the current file will soon be full, creates the next one.
+    /// Returns the next range of a journal file to preallocate with zeros, so that commits need not grow the file. `None` if enough is filled ahead of the entries. If the current file will soon be full, prepares the next one, and creates it if necessary.
+    #[deprecated = "RN:pub:3296028:gap:next_zero_fill_range"]
     pub fn gap(&mut self, disk: &dyn Disk) -> Result<Option<Gap>, LogError> {
-        let Some(FillProgress { slot, left, ahead }) =
-            self.lead().filter(|lead| lead.left < lead.ahead)
+        let Some(FillProgress { file_index: existing_index, available_bytes, target_bytes }) = self
+            .fill_progress()
+            .filter(|progress| progress.available_bytes < progress.target_bytes)
         else {
             return Ok(None);
         };
 
-        let number = match slot {
-            Some(number) => number,
+        let file_index = match existing_index {
+            Some(index) => index,
             None => self.add_file(disk)?,
         };
-        let Some(slot) = self.slots.get_mut(number) else { return Err(LogError::Closed) };
-        let len = FILL_BYTES.min(ahead - left).min(self.file_bytes.saturating_sub(slot.filled));
+        let Some(ring_file) = self.files.get_mut(file_index) else { return Err(LogError::Closed) };
+        let len = FILL_STEP_BYTES
+            .min(target_bytes - available_bytes)
+            .min(self.file_bytes.saturating_sub(ring_file.filled_len));
         let len = len / ALIGNMENT * ALIGNMENT;
-        let file = slot.descriptor(disk)?;
-        let path = slot.path.clone();
-        let gap = Gap { slot: number, file, path, position: slot.filled, len };
-        Ok((len > 0).then_some(gap))
+        let file = ring_file.exclusive_descriptor(disk)?;
+        let path = ring_file.path.clone();
+        let range = Gap { file_index, file, path, position: ring_file.filled_len, len };
+        Ok((len > 0).then_some(range))
     }
 
-    pub fn note_filled(&mut self, gap: &Gap) {
-        if let Some(slot) = self.slots.get_mut(gap.slot) {
-            slot.filled += gap.len;
+    #[deprecated = "RN:pub:1201988:note_filled:record_zero_fill"]
+    pub fn note_filled(&mut self, range: &Gap) {
+        if let Some(ring_file) = self.files.get_mut(range.file_index) {
+            ring_file.filled_len += range.len;
         }
     }
 
-    /// How far the files are filled ahead. There is nothing to fill before the first entry.
-    fn lead(&self) -> Option<FillProgress> {
-        let current = self.slots.get(self.current?)?;
-        if current.filled + ALIGNMENT <= self.file_bytes {
-            let left = current.filled.saturating_sub(self.position);
-            let ahead = current.filled.clamp(AHEAD_MIN, AHEAD_MAX);
-            return Some(FillProgress { slot: self.current, left, ahead });
+    /// How many bytes are preallocated with zeros ahead of the journal's write position, how many should be, and which file to fill next. `None` before the first entry, when there is nothing to fill.
+    fn fill_progress(&self) -> Option<FillProgress> {
+        let current_file = self.files.get(self.current_index?)?;
+        if current_file.filled_len + ALIGNMENT <= self.file_bytes {
+            let available_bytes = current_file.filled_len.saturating_sub(self.position);
+            let target_bytes = current_file.filled_len.clamp(FILL_AHEAD_MIN, FILL_AHEAD_MAX);
+            return Some(FillProgress {
+                file_index: self.current_index,
+                available_bytes,
+                target_bytes,
+            });
         }
-        let slot = self.reusable();
-        let next = slot.and_then(|next| self.slots.get(next)).map_or(0, |next| next.filled);
-        let left = self.file_bytes.saturating_sub(self.position) + next;
-        Some(FillProgress { slot, left, ahead: AHEAD_MAX.min(self.file_bytes / 4) })
+        // The current file is filled to its end, so filling continues in the next one.
+        let file_index = self.find_reusable_file();
+        let next_filled_len =
+            file_index.and_then(|index| self.files.get(index)).map_or(0, |file| file.filled_len);
+        let available_bytes = self.file_bytes.saturating_sub(self.position) + next_filled_len;
+        Some(FillProgress {
+            file_index,
+            available_bytes,
+            target_bytes: FILL_AHEAD_MAX.min(self.file_bytes / 4),
+        })
     }
 
     /// The index of a file that holds no needed entry and is not the current one.
-    fn reusable(&self) -> Option<usize> {
-        self.slots
-            .iter()
-            .enumerate()
-            .position(|(n, slot)| Some(n) != self.current && !slot.is_needed(self.start))
+    fn find_reusable_file(&self) -> Option<usize> {
+        self.files.iter().enumerate().position(|(index, ring_file)| {
+            Some(index) != self.current_index && !ring_file.is_needed(self.first_needed)
+        })
     }
 
-    /// Creates a journal file with the lowest free number, syncs the directory, and returns the index of its slot.
+    /// Creates a journal file with the lowest free number as its name, syncs the directory, and returns its index in the ring.
     fn add_file(&mut self, disk: &dyn Disk) -> Result<usize, LogError> {
-        let taken = |path: &Path| self.slots.iter().any(|slot| *slot.path == *path);
-        let names = (0..).map(|n: u32| self.dir.join(format!("{n:04}{JOURNAL}")));
-        let path = names.into_iter().find(|path| !taken(path)).unwrap_or_default();
+        let is_in_use = |path: &Path| self.files.iter().any(|ring_file| *ring_file.path == *path);
+        let paths_by_number = (0..).map(|n: u32| self.dir.join(format!("{n:04}{JOURNAL}")));
+        let path = paths_by_number.into_iter().find(|path| !is_in_use(path)).unwrap_or_default();
 
         // The file may already exist. It is empty then: last time, its directory could not be
         // synced for lack of a file descriptor, and nothing is written to a file before that is
         // done.
         let file = disk
             .open(&path, OpenMode::Direct)
-            .map_err(|error| LogError::of_write(&path, "create", error))?;
+            .map_err(|error| LogError::from_write(&path, "create", error))?;
         files::sync_dir(disk, &self.dir)?;
-        self.slots.push(Slot { descriptors: vec![file], path: path.into(), filled: 0, last: None });
-        Ok(self.slots.len() - 1)
+        self.files.push(RingFile {
+            descriptors: vec![file],
+            path: path.into(),
+            filled_len: 0,
+            last_sequence: None,
+        });
+        Ok(self.files.len() - 1)
     }
 }
 
 impl EntryLocation {
-    /// Writes an entry, which consists of whole pages, and syncs it. Returns by how many bytes the
-    /// file grew.
+    /// Writes a journal entry, which consists of whole pages, and syncs it. If it extends the file, also writes some zeros after it, so that the next commits need not. Returns by how many bytes the file grew.
+    #[deprecated = "RN:pub:4342184:write:write_and_sync"]
     pub fn write(&self, entry: &[u8]) -> Result<u64, LogError> {
-        let end = self.position + u64::try_from(entry.len()).unwrap_or(u64::MAX);
-        let failed = |doing| move |error| LogError::io(&self.path, doing, error);
+        let end_position = self.position + u64::try_from(entry.len()).unwrap_or(u64::MAX);
+        let to_error = |operation| move |error| LogError::io(&self.path, operation, error);
         self.file
             .write_all_at(&[IoSlice::new(entry)], self.position)
-            .map_err(|error| LogError::of_write(&self.path, "write", error))?;
+            .map_err(|error| LogError::from_write(&self.path, "write", error))?;
 
-        let mut filled = self.filled;
-        if end > filled {
-            let more = filled.clamp(AHEAD_MIN, FILL_BYTES);
-            let more = more.min(self.filled_max.saturating_sub(end)) / ALIGNMENT * ALIGNMENT;
-            filled = match fill(&*self.file, end, more) {
-                Ok(()) => end + more,
+        let mut filled_len = self.filled_len;
+        if end_position > filled_len {
+            let zero_bytes = filled_len.clamp(FILL_AHEAD_MIN, FILL_STEP_BYTES);
+            let zero_bytes = zero_bytes.min(self.filled_len_max.saturating_sub(end_position))
+                / ALIGNMENT
+                * ALIGNMENT;
+            filled_len = match write_zeros(&*self.file, end_position, zero_bytes) {
+                Ok(()) => end_position + zero_bytes,
                 // The zeros only make later commits faster.
-                Err(error) if error.kind() == std::io::ErrorKind::StorageFull => end,
-                Err(error) => return Err(failed("write")(error)),
+                Err(error) if error.kind() == std::io::ErrorKind::StorageFull => end_position,
+                Err(error) => return Err(to_error("write")(error)),
             };
         }
 
-        self.file.sync_data().map_err(failed("sync"))?;
-        Ok(filled - self.filled)
+        self.file.sync_data().map_err(to_error("sync"))?;
+        Ok(filled_len - self.filled_len)
     }
 }
 
 impl Gap {
-    /// Fills the gap with zeros and syncs them.
+    /// Writes zeros to this range of a journal file and syncs them, so that later commits need not grow the file.
     pub fn fill(self) -> Filled {
-        let result = fill(&*self.file, self.position, self.len)
-            .map_err(|error| LogError::of_write(&self.path, "write", error))
+        let result = write_zeros(&*self.file, self.position, self.len)
+            .map_err(|error| LogError::from_write(&self.path, "write", error))
             .and_then(|()| {
                 self.file.sync_data().map_err(|error| LogError::io(&self.path, "sync", error))
             });
-        Filled { gap: self, result }
+        Filled { range: self, result }
     }
 }
 
 /// Writes `len` zeros, which must be whole pages.
-fn fill(file: &dyn File, position: u64, len: u64) -> std::io::Result<()> {
+fn write_zeros(file: &dyn File, position: u64, len: u64) -> std::io::Result<()> {
     let len = usize::try_from(len).unwrap_or(0);
     let zeros = vec![0; len + PAGE_BYTES];
-    file.write_all_at(&[IoSlice::new(buffer::pages_in(&zeros, len))], position)
+    file.write_all_at(&[IoSlice::new(buffer::aligned_slice(&zeros, len))], position)
 }
 
 /// Lists the journal's files.
-pub(super) fn paths(disk: &dyn Disk, dir: &Path) -> Result<Vec<PathBuf>, LogError> {
+pub(super) fn list_journal_files(disk: &dyn Disk, dir: &Path) -> Result<Vec<PathBuf>, LogError> {
     let entries = disk.read_dir(dir).map_err(|error| LogError::io(dir, "list", error))?;
     let journals = entries.into_iter().filter(|entry| entry.name.ends_with(JOURNAL));
     Ok(journals.map(|entry| dir.join(entry.name)).collect())

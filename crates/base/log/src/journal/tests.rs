@@ -132,6 +132,10 @@ fn flip(disk: &SimDisk, entry: u64) {
 /// entry.
 fn journal_damage(disk: &SimDisk, directory: Uuid) -> Vec<(u64, (u64, u64))> {
     let journal_dir = Path::new(DATA).join(DIR_NAME);
-    let chain = Chain::read(disk, &journal_dir, directory, journal_start(disk)..0).unwrap();
-    chain.damage.iter().map(|damage| (damage.position, damage.entries)).collect()
+    let chain = EntryChain::read(disk, &journal_dir, directory, journal_start(disk)..0).unwrap();
+    chain
+        .damage
+        .iter()
+        .map(|damage| (damage.position, (damage.first_sequence, damage.last_sequence)))
+        .collect()
 }

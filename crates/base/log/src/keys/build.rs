@@ -15,189 +15,203 @@ use std::time::Duration;
 use env::disk::OpenMode;
 use records::{Batch, HEADER_LEN, Offset};
 
-use super::file::{Entry, Head, entry};
-use super::runs::{Progress, Run, Runs};
-use super::{RUN_ENTRIES, TAIL_BYTES, gaps};
+use super::file::{KeyEntry, RunHeader, pack_entry};
+use super::runs::{IndexRun, IndexRuns, IndexingProgress};
+use super::{INDEXED_TAIL_BYTES_MIN, RUN_ENTRIES_MAX, uncovered_ranges};
 use crate::config::IndexedHeaders;
 use crate::error::LogError;
 use crate::files;
-use crate::index::relative;
+use crate::index::to_relative_offset;
 use crate::log::Log;
 use crate::names;
-use crate::pace::Pace;
 use crate::segment::Segment;
 use crate::slice::Wait;
+use crate::throttle::Pace;
 use crate::walk::to_usize;
 
-/// How much is read between two calls of the pace.
+/// How much is read between two calls of the throttle.
 const STEP_BYTES: usize = 1 << 20;
 
 /// How long a log is left alone after a failure.
-const RETRY_AFTER: Duration = Duration::from_secs(30);
+const RETRY_BACKOFF: Duration = Duration::from_secs(30);
 
 /// A run in memory.
 struct DraftRun {
-    head: Head,
-    entries: Vec<Entry>,
+    header: RunHeader,
+    entries: Vec<KeyEntry>,
 }
 
 impl Log {
-    /// Indexes the end of the log and at most one other run, or removes the index if the log should
-    /// have none. Returns whether another call may find more to do at once.
-    pub fn index_keys(&self, pace: &dyn Pace) -> Result<bool, LogError> {
-        let headers = self.config.load().key_index;
-        let had_files = self.keys.has_files.fetch_or(headers.is_some(), Ordering::AcqRel);
-        if (headers.is_none() && !had_files) || self.check_open().is_err() {
+    /// Does one step of maintaining the index from record keys to offsets. Indexes the end of the log and at most one older range, or removes the index if the log should have none. Backs off after a failure. Returns whether another call may find more to do at once.
+    pub fn index_keys(&self, throttle: &dyn Pace) -> Result<bool, LogError> {
+        let indexed_headers = self.config.load().key_index;
+        let had_files =
+            self.key_index.has_files.fetch_or(indexed_headers.is_some(), Ordering::AcqRel);
+        if (indexed_headers.is_none() && !had_files) || self.ensure_writable().is_err() {
             return Ok(false);
         }
 
-        let mut progress = self.keys.progress.lock();
-        let log_before = (self.log_end(), Arc::downgrade(&self.segments.load()));
+        let mut progress = self.key_index.progress.lock();
+        let log_state = (self.log_end(), Arc::downgrade(&self.segments.load()));
         let now = self.env.clock.monotonic();
-        let outcome = match headers {
+        let outcome = match indexed_headers {
             Some(_) if now < progress.retry_at => Ok(false),
-            Some(headers) => self.fill_a_gap(headers, &mut progress, pace),
+            Some(indexed_headers) => self.index_next_gap(indexed_headers, &mut progress, throttle),
             None => {
-                progress.settled = None;
-                let Runs { unchecked, checked, void } = &mut *self.keys.runs.lock();
-                void.append(unchecked);
-                void.extend(std::mem::take(checked).into_iter().map(|run| run.head.offsets));
+                progress.idle_state = None;
+                let IndexRuns { unchecked, checked, obsolete } = &mut *self.key_index.runs.lock();
+                obsolete.append(unchecked);
+                obsolete.extend(std::mem::take(checked).into_iter().map(|run| run.header.offsets));
                 Ok(false)
             }
         };
 
-        let outcome = self.remove_void_runs().and(outcome);
+        let outcome = self.remove_obsolete_runs().and(outcome);
         if outcome.is_err() {
-            progress.retry_at = now + RETRY_AFTER;
+            progress.retry_at = now + RETRY_BACKOFF;
         }
 
-        self.keys.has_files.store(headers.is_some(), Ordering::Release);
+        self.key_index.has_files.store(indexed_headers.is_some(), Ordering::Release);
         let has_more_work = matches!(outcome, Ok(true));
-        *self.keys.seen.lock() = (headers.is_some() && !has_more_work).then_some(log_before);
+        *self.key_index.caught_up_with.lock() =
+            (indexed_headers.is_some() && !has_more_work).then_some(log_state);
+        // An error does not matter if the log was closed or deleted meanwhile.
         outcome.or_else(|error| if self.is_closed() { Ok(false) } else { Err(error) })
     }
 
-    fn remove_void_runs(&self) -> Result<(), LogError> {
-        let void = std::mem::take(&mut self.keys.runs.lock().void);
-        let mut paths = void.iter().map(|offsets| self.dir.join(names::keys_file(offsets)));
+    fn remove_obsolete_runs(&self) -> Result<(), LogError> {
+        let obsolete = std::mem::take(&mut self.key_index.runs.lock().obsolete);
+        let mut paths = obsolete.iter().map(|offsets| self.dir.join(names::keys_file(offsets)));
         paths.try_for_each(|path| files::remove(&*self.env.disk, &path))
     }
 
-    /// Indexes the end of the log and at most one older range that no run covers. Returns whether another call may find more to do at
-    /// once.
-    fn fill_a_gap(
+    /// Adds runs (sorted files) to the key index for the end of the log and for at most one older range that no run covers. Skips quarantined ranges. Does nothing if the log is unchanged since the last idle call, or the disk is nearly full. Returns whether another call may find more to do at once.
+    fn index_next_gap(
         &self,
         headers: IndexedHeaders,
-        progress: &mut Progress,
-        pace: &dyn Pace,
+        progress: &mut IndexingProgress,
+        throttle: &dyn Pace,
     ) -> Result<bool, LogError> {
         let log_end = self.log_end();
-        let damages = self.damages();
-        let (runs, segments) = self.current_runs(headers);
+        let damaged_ranges = self.damages();
+        let (runs, segments) = self.validate_runs(headers);
 
         // A new run may get the file name of an invalid one, so those are removed first.
-        self.remove_void_runs()?;
-        let mut state = Some((log_end, runs.len(), damages.len()));
-        if progress.settled == state || self.is_short_of_room() {
+        self.remove_obsolete_runs()?;
+        let mut idle_state = Some((log_end, runs.len(), damaged_ranges.len()));
+        if progress.idle_state == idle_state || self.is_low_on_disk_space() {
             return Ok(false);
         }
 
-        progress.settled = None;
-        let mut covered: Vec<_> = runs.iter().map(|run| run.head.offsets.clone()).collect();
-        covered.extend(damages.iter().map(|damage| damage.first..damage.end));
+        progress.idle_state = None;
+        let mut covered: Vec<_> = runs.iter().map(|run| run.header.offsets.clone()).collect();
+        covered.extend(damaged_ranges.iter().map(|damage| damage.first..damage.end));
         covered.sort_by_key(|offsets| offsets.start);
 
         // Start with the newest segment, because people mostly look for recent records.
-        for (age, segment) in segments.iter().rev().enumerate() {
-            let whole = segment.base..segment.extent().next;
-            let from = covered.partition_point(|offsets| offsets.start < whole.start);
-            let covered = covered.iter().skip(from.saturating_sub(1)).cloned();
-            for gap in gaps(whole.clone(), covered).iter().filter(|gap| gap.end > self.log_start())
+        for (segments_from_end, segment) in segments.iter().rev().enumerate() {
+            let segment_offsets = segment.base..segment.extent().next;
+            let first_covered_index =
+                covered.partition_point(|offsets| offsets.start < segment_offsets.start);
+            let covered = covered.iter().skip(first_covered_index.saturating_sub(1)).cloned();
+            for gap in uncovered_ranges(segment_offsets.clone(), covered)
+                .iter()
+                .filter(|gap| gap.end > self.log_start())
             {
-                let is_tail = age == 0 && gap.end == whole.end;
-                let bytes_min = if is_tail { TAIL_BYTES } else { 1 };
-                let draft = self.read_gap(headers, segment, gap, bytes_min, pace);
+                let is_tail = segments_from_end == 0 && gap.end == segment_offsets.end;
+                let bytes_min = if is_tail { INDEXED_TAIL_BYTES_MIN } else { 1 };
+                let draft = self.collect_keys(headers, segment, gap, bytes_min, throttle);
                 if !self.has_segment(segment) {
                     // Its file may have been cut and written again meanwhile.
                     return Ok(true);
                 }
 
                 if let Some(draft) = draft? {
-                    let is_whole_tail = is_tail && draft.head.offsets.end == gap.end;
-                    self.add_run(draft, segment, &runs)?;
+                    let is_whole_tail = is_tail && draft.header.offsets.end == gap.end;
+                    self.merge_and_write_run(draft, segment, &runs)?;
                     // A log under load always has a new tail, which must not hold up older gaps.
                     if !is_whole_tail {
                         return Ok(true);
                     }
-                    state = None;
+                    idle_state = None;
                 }
             }
         }
 
-        progress.settled = state;
+        progress.idle_state = idle_state;
         Ok(false)
     }
 
-    /// Collects the entries of the first batches in a gap. `None` if it has fewer than `bytes_min`,
-    /// or if `pace` stops the work.
-    fn read_gap(
+    /// Reads the first batches in `gap`, a range of offsets that the key index does not cover, and collects their keys in a draft for a new index file. `None` if the segment has fewer than `bytes_min` from there on, or if `throttle` stops the work.
+    fn collect_keys(
         &self,
         headers: IndexedHeaders,
         segment: &Segment,
         gap: &Range<Offset>,
         bytes_min: u32,
-        pace: &dyn Pace,
+        throttle: &dyn Pace,
     ) -> Result<Option<DraftRun>, LogError> {
-        let file = segment.file(&*self.env.disk, &self.warm)?;
-        let extent = segment.extent();
-        let found = self.find(segment, &*file, extent, gap.start, Wait::ForDisk);
-        let found = self.reporting_damage(found)?;
-        let Some((from, _)) = found.filter(|(from, _)| extent.size - from >= bytes_min) else {
+        let file = segment.file(&*self.env.disk, &self.segment_cache)?;
+        let segment_end = segment.extent();
+        let search_result = self.find_batch(segment, &*file, segment_end, gap.start, Wait::ForDisk);
+        let search_result = self.queue_scrub_on_damage(search_result)?;
+        let Some((start_position, _)) = search_result
+            .filter(|(start_position, _)| segment_end.size - start_position >= bytes_min)
+        else {
             return Ok(None);
         };
 
         let offsets = gap.start..gap.start;
-        let times = std::ops::RangeInclusive::new(i64::MAX, i64::MIN);
-        let head = Head { offsets, times, last_position: 0, fingerprint: 0, entries: 0 };
-        let mut draft = DraftRun { head, entries: Vec::new() };
-        let mut last = [0; HEADER_LEN];
-        let mut walk = segment.batches(&*file, from, extent.size);
-        let mut unpaced = 0;
-        while draft.head.offsets.end < gap.end && draft.entries.len() < RUN_ENTRIES {
-            let end = draft.head.offsets.end;
+        // An inverted range, which the first record replaces.
+        let timestamps = std::ops::RangeInclusive::new(i64::MAX, i64::MIN);
+        let run_header =
+            RunHeader { offsets, times: timestamps, last_position: 0, fingerprint: 0, entries: 0 };
+        let mut draft = DraftRun { header: run_header, entries: Vec::new() };
+        let mut last_batch_header = [0; HEADER_LEN];
+        let mut walk = segment.batches(&*file, start_position, segment_end.size);
+        let mut unreported_bytes = 0;
+        while draft.header.offsets.end < gap.end && draft.entries.len() < RUN_ENTRIES_MAX {
+            let indexed_end = draft.header.offsets.end;
             let (position, batch) = match walk.next() {
                 Ok(Some((position, batch))) if batch.header.next_offset() <= gap.end => {
                     (position, batch)
                 }
-                Err(error) if end == gap.start => {
-                    return self.reporting_damage(Err(segment.fault(error, end)));
+                Err(error) if indexed_end == gap.start => {
+                    return self.queue_scrub_on_damage(Err(segment.fault(error, indexed_end)));
                 }
                 // The next call reports damage after these batches.
                 Ok(_) | Err(_) => break,
             };
-            if batch.header.base_offset < end {
+            if batch.header.base_offset < indexed_end {
                 // No checksum covers the offset of a batch.
                 break;
             }
 
-            unpaced += batch.bytes.len().max(self.add_batch(headers, &batch, &mut draft));
-            draft.head.offsets.end = batch.header.next_offset();
-            draft.head.last_position = position;
-            last = batch.bytes.first_chunk().copied().unwrap_or(last);
-            if unpaced >= STEP_BYTES && !pace.spent(std::mem::take(&mut unpaced) as u64) {
+            let uncompressed_len = self.add_batch_keys(headers, &batch, &mut draft);
+            unreported_bytes += batch.bytes.len().max(uncompressed_len);
+            draft.header.offsets.end = batch.header.next_offset();
+            draft.header.last_position = position;
+            last_batch_header = batch.bytes.first_chunk().copied().unwrap_or(last_batch_header);
+            if unreported_bytes >= STEP_BYTES
+                && !throttle.spent(std::mem::take(&mut unreported_bytes) as u64)
+            {
                 return Ok(None);
             }
         }
 
-        draft.head.fingerprint = self.fingerprint(headers, &last);
-        Ok(Some(draft).filter(|draft| !draft.head.offsets.is_empty()))
+        draft.header.fingerprint = self.fingerprint(headers, &last_batch_header);
+        Ok(Some(draft).filter(|draft| !draft.header.offsets.is_empty()))
     }
 
-    /// Adds an entry to `draft` for each key and indexed header value in the batch. Returns the uncompressed size of its records.
-    /// Unreadable records and control batches get no entries.
-    fn add_batch(&self, headers: IndexedHeaders, batch: &Batch<'_>, draft: &mut DraftRun) -> usize {
+    /// Adds an entry to `draft`, a file of the key index in the making, for each record key and indexed header value in the batch. Returns the uncompressed size of its records. Unreadable records and control batches get no entries.
+    fn add_batch_keys(
+        &self,
+        indexed_headers: IndexedHeaders,
+        batch: &Batch<'_>,
+        draft: &mut DraftRun,
+    ) -> usize {
         let header = &batch.header;
-        let DraftRun { head, entries } = draft;
+        let DraftRun { header: run_header, entries } = draft;
         let section = batch.uncompressed_records(self.config.load().decompressed_bytes_max);
         let Some(section) = section.ok().filter(|_| !header.attributes.is_control()) else {
             return 0;
@@ -205,81 +219,87 @@ impl Log {
 
         for record in batch.records(&section).map_while(Result::ok) {
             let offset = header.base_offset.plus(record.offset_delta.into());
-            let at = relative(head.offsets.start, offset);
-            let time = record.timestamp(header).0;
-            head.times = time.min(*head.times.start())..=time.max(*head.times.end());
-            let is_indexed = |name: &[u8]| headers.iter().any(|indexed| indexed.as_bytes() == name);
+            let relative_offset = to_relative_offset(run_header.offsets.start, offset);
+            let timestamp = record.timestamp(header).0;
+            run_header.times =
+                timestamp.min(*run_header.times.start())..=timestamp.max(*run_header.times.end());
+            let is_indexed =
+                |name: &[u8]| indexed_headers.iter().any(|indexed| indexed.as_bytes() == name);
             let values =
                 record.headers.filter(|(name, _)| is_indexed(name)).filter_map(|(_, value)| value);
             let terms = record.key.into_iter().chain(values);
-            entries.extend(terms.map(|term| entry(self.hash_of_term(term), at)));
+            entries
+                .extend(terms.map(|term| pack_entry(self.hash_search_term(term), relative_offset)));
         }
         section.len()
     }
 
-    /// Merges a draft with the small runs before it, and writes the file.
-    fn add_run(
+    /// Writes `draft` as a new run (sorted file) of the key index. First merges it with the adjacent earlier runs of the same segment that are at most twice as large, so that few small files remain. The merged runs are queued for removal.
+    fn merge_and_write_run(
         &self,
         draft: DraftRun,
         segment: &Arc<Segment>,
-        runs: &[Run],
+        runs: &[IndexRun],
     ) -> Result<(), LogError> {
-        let DraftRun { mut head, mut entries } = draft;
-        let before = runs.iter().rev().map(|run| &run.head);
-        let first = head.offsets.start;
-        for older in before.skip_while(|older| older.offsets.start >= first) {
-            let count = to_usize(older.entries);
-            if older.offsets.end != head.offsets.start
+        let DraftRun { mut header, mut entries } = draft;
+        let headers_newest_first = runs.iter().rev().map(|run| &run.header);
+        let draft_start = header.offsets.start;
+        for older in headers_newest_first.skip_while(|older| older.offsets.start >= draft_start) {
+            let older_count = to_usize(older.entries);
+            if older.offsets.end != header.offsets.start
                 || older.offsets.start < segment.base
-                || count > 2 * entries.len()
-                || count + entries.len() > RUN_ENTRIES
+                || older_count > 2 * entries.len()
+                || older_count + entries.len() > RUN_ENTRIES_MAX
             {
                 break;
             }
 
-            let read = self.open_run(&older.offsets);
-            let mut merged = match read.and_then(|(file, table)| table.entries(&*file)) {
+            let opened = self.open_run(&older.offsets);
+            let mut merged = match opened.and_then(|(file, table)| table.entries(&*file)) {
                 Ok(merged) => merged,
                 Err(error) => {
-                    self.keys.give_up(&self.dir, older, &error);
+                    self.key_index.discard_run(&self.dir, older, &error);
                     break;
                 }
             };
 
-            let shift = u64::from(relative(older.offsets.start, older.offsets.end));
+            // The lower half of an entry is its offset relative to the start of its run, which now moves back.
+            let offset_shift =
+                u64::from(to_relative_offset(older.offsets.start, older.offsets.end));
             merged.reserve_exact(entries.len());
-            merged.extend(entries.iter().map(|entry| entry + shift));
+            merged.extend(entries.iter().map(|entry| entry + offset_shift));
             entries = merged;
-            head.offsets.start = older.offsets.start;
-            let new_times = &head.times;
+            header.offsets.start = older.offsets.start;
+            let new_times = &header.times;
             let older_times = &older.times;
-            head.times = *new_times.start().min(older_times.start())
+            header.times = *new_times.start().min(older_times.start())
                 ..=*new_times.end().max(older_times.end());
         }
 
         entries.sort_unstable();
         entries.dedup();
-        head.entries = u32::try_from(entries.len()).unwrap_or(u32::MAX);
+        header.entries = u32::try_from(entries.len()).unwrap_or(u32::MAX);
 
         // The directory of a deleted log may belong to a new topic by now.
-        self.check_open()?;
-        let path = self.dir.join(names::keys_file(&head.offsets));
+        self.ensure_writable()?;
+        let path = self.dir.join(names::keys_file(&header.offsets));
         let write = || -> io::Result<()> {
             let file = self.env.disk.open(&path, OpenMode::Create)?;
             file.set_len(0)?;
-            head.write(&*file, &entries)
+            header.write(&*file, &entries)
         };
-        let written = write().map_err(|error| LogError::of_write(&path, "write", error));
-        let Runs { checked, void, .. } = &mut *self.keys.runs.lock();
-        if written.is_err() {
-            void.push(head.offsets);
-            return written;
+        let result = write().map_err(|error| LogError::from_write(&path, "write", error));
+        let IndexRuns { checked, obsolete, .. } = &mut *self.key_index.runs.lock();
+        if result.is_err() {
+            obsolete.push(header.offsets);
+            return result;
         }
 
-        let is_absorbed = |run: &mut Run| head.offsets.contains(&run.head.offsets.start);
-        void.extend(checked.extract_if(.., is_absorbed).map(|run| run.head.offsets));
-        let at = checked.partition_point(|run| run.head.offsets.start < head.offsets.start);
-        checked.insert(at, Run { head, segment: Arc::downgrade(segment) });
+        let is_absorbed = |run: &mut IndexRun| header.offsets.contains(&run.header.offsets.start);
+        obsolete.extend(checked.extract_if(.., is_absorbed).map(|run| run.header.offsets));
+        let insert_index =
+            checked.partition_point(|run| run.header.offsets.start < header.offsets.start);
+        checked.insert(insert_index, IndexRun { header, segment: Arc::downgrade(segment) });
         Ok(())
     }
 }

@@ -1,7 +1,6 @@
-//! The file of one run (docs/format/keys.md): a head, a table of blocks, and sorted entries.
+//! The file of one run (docs/format/keys.md): a header, a table of blocks, and sorted entries.
 //!
-//! The head's checksum covers the table, which has the checksum of each block. So a lookup reads and
-//! checks only the table and the blocks that it needs.
+//! The header's checksum covers the table, which has the checksum of each block. So a lookup reads and checks only the table and the blocks that it needs.
 
 use std::io::{self, IoSlice};
 use std::ops::{Range, RangeInclusive};
@@ -13,9 +12,9 @@ use crate::walk::to_usize;
 
 const MAGIC: [u8; 4] = *b"WKY1";
 /// The checksum, the magic, two offsets, two timestamps, a position, a fingerprint and a count.
-const HEAD_LEN: usize = 4 + 4 + 16 + 16 + 4 + 4 + 4;
+const RUN_HEADER_LEN: usize = 4 + 4 + 16 + 16 + 4 + 4 + 4;
 /// The first entry of a block, and the block's checksum.
-const ROW_LEN: usize = 8 + 4;
+const TABLE_ROW_LEN: usize = 8 + 4;
 const ENTRY_LEN: usize = 8;
 const BLOCK_ENTRIES: usize = if cfg!(test) { 4 } else { 1024 };
 
@@ -23,137 +22,150 @@ const BLOCK_ENTRIES: usize = if cfg!(test) { 4 } else { 1024 };
 const ENTRIES_MAX: u32 = 1 << 25;
 
 /// A hash in the upper half, and an offset relative to the start of the run in the lower.
-pub(crate) type Entry = u64;
+pub(crate) type KeyEntry = u64;
 
-pub(super) fn entry(hash: u32, relative: u32) -> Entry {
-    (u64::from(hash) << 32) | u64::from(relative)
+pub(super) fn pack_entry(hash: u32, relative_offset: u32) -> KeyEntry {
+    (u64::from(hash) << 32) | u64::from(relative_offset)
 }
 
-pub(super) fn relative_of(entry: Entry) -> u32 {
+pub(super) fn relative_offset_of(entry: KeyEntry) -> u32 {
     u32::try_from(entry & u64::from(u32::MAX)).unwrap_or_default()
 }
 
 /// What a run covers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Head {
+pub(crate) struct RunHeader {
     /// The offsets that the run covers. The range ends at the end of a batch.
     pub offsets: Range<Offset>,
     /// The lowest and the highest timestamp of the records.
+    #[deprecated = "RN:pub:1175580:times:timestamps"]
     pub times: RangeInclusive<i64>,
     /// Where the last batch begins in the segment.
+    #[deprecated = "RN:pub:2489790:last_position:last_batch_position"]
     pub last_position: u32,
     pub fingerprint: u32,
+    #[deprecated = "RN:pub:2271471:entries:entry_count"]
     pub entries: u32,
 }
 
 /// The beginning of a file.
 #[derive(Debug)]
-pub(crate) struct Table {
-    pub head: Head,
+pub(crate) struct RunTable {
+    #[deprecated = "RN:pub:4011690:head:header"]
+    pub head: RunHeader,
     /// The first entry and the checksum of each block.
-    rows: Vec<(Entry, u32)>,
+    block_rows: Vec<(KeyEntry, u32)>,
 }
 
-pub(super) fn damaged(what: &'static str) -> io::Error {
+pub(super) fn invalid_data(what: &'static str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what)
 }
 
-impl Head {
-    /// Decodes the head and the stored checksum. Returns `None` if the magic or a field is invalid.
-    fn decode(bytes: &[u8]) -> Option<(Head, u32)> {
-        let mut rest = Cursor(bytes);
-        let checksum = rest.u32()?;
-        rest.array().filter(|magic| *magic == MAGIC)?;
-        let mut long = || rest.i64();
-        let offsets = Offset(long()?)..Offset(long()?);
-        let times = long()?..=long()?;
-        let mut int = || rest.u32();
-        let head =
-            Head { offsets, times, last_position: int()?, fingerprint: int()?, entries: int()? };
-        let is_sane = Offset::ZERO <= head.offsets.start && !head.offsets.is_empty();
-        (is_sane && head.entries <= ENTRIES_MAX).then_some((head, checksum))
+impl RunHeader {
+    /// Decodes the header of a key index file, and returns it with the stored checksum, which is not verified here. `None` if the magic number or a field is invalid.
+    fn decode(bytes: &[u8]) -> Option<(RunHeader, u32)> {
+        let mut cursor = Cursor(bytes);
+        let checksum = cursor.u32()?;
+        cursor.array().filter(|magic| *magic == MAGIC)?;
+        let mut read_i64 = || cursor.i64();
+        let offsets = Offset(read_i64()?)..Offset(read_i64()?);
+        let timestamps = read_i64()?..=read_i64()?;
+        let mut read_u32 = || cursor.u32();
+        let header = RunHeader {
+            offsets,
+            times: timestamps,
+            last_position: read_u32()?,
+            fingerprint: read_u32()?,
+            entries: read_u32()?,
+        };
+        let has_valid_offsets = Offset::ZERO <= header.offsets.start && !header.offsets.is_empty();
+        (has_valid_offsets && header.entries <= ENTRIES_MAX).then_some((header, checksum))
     }
 
     fn table_len(&self) -> usize {
-        HEAD_LEN + to_usize(self.entries).div_ceil(BLOCK_ENTRIES) * ROW_LEN
+        RUN_HEADER_LEN + to_usize(self.entries).div_ceil(BLOCK_ENTRIES) * TABLE_ROW_LEN
     }
 
-    /// The position of the entry with this number.
-    fn position_of(&self, number: usize) -> u64 {
-        (self.table_len() + number * ENTRY_LEN) as u64
+    /// The position in the file of the entry with this index.
+    fn position_of(&self, entry_index: usize) -> u64 {
+        (self.table_len() + entry_index * ENTRY_LEN) as u64
     }
 
-    /// Writes a run into an empty file. `entries` are sorted, and as many as the head says.
-    pub fn write(&self, file: &dyn File, entries: &[Entry]) -> io::Result<()> {
+    /// Writes one file of the key index into the empty `file`: this header, a table with the first entry and checksum of each block, and the blocks of `entries`. These are sorted, and as many as the header says.
+    pub fn write(&self, file: &dyn File, entries: &[KeyEntry]) -> io::Result<()> {
         let mut table = MAGIC.to_vec();
         let offsets = &self.offsets;
-        let times = &self.times;
-        let longs = [offsets.start.0, offsets.end.0, *times.start(), *times.end()];
+        let timestamps = &self.times;
+        let longs = [offsets.start.0, offsets.end.0, *timestamps.start(), *timestamps.end()];
         table.extend(longs.into_iter().flat_map(i64::to_be_bytes));
 
         let ints = [self.last_position, self.fingerprint, self.entries];
         table.extend(ints.into_iter().flat_map(u32::to_be_bytes));
-        for (number, block) in entries.chunks(BLOCK_ENTRIES).enumerate() {
+        for (block_index, block) in entries.chunks(BLOCK_ENTRIES).enumerate() {
             let bytes: Vec<_> = block.iter().map(|entry| entry.to_be_bytes()).collect();
-            let position = self.position_of(number * BLOCK_ENTRIES);
+            let position = self.position_of(block_index * BLOCK_ENTRIES);
             file.write_all_at(&[IoSlice::new(bytes.as_flattened())], position)?;
             table.extend(bytes.first().into_iter().flatten());
             table.extend(crc::crc32c(bytes.as_flattened()).to_be_bytes());
         }
 
-        // The head comes last, so that a killed process leaves no file that looks whole.
+        // The header comes last, so that a killed process leaves no file that looks complete.
         let checksum = crc::crc32c(&table).to_be_bytes();
         file.write_all_at(&[IoSlice::new(&checksum), IoSlice::new(&table)], 0)
     }
 }
 
-impl Table {
-    /// Reads and checks the head and the table.
-    pub fn read(file: &dyn File) -> io::Result<Table> {
-        let mut bytes = vec![0; HEAD_LEN];
+impl RunTable {
+    /// Reads the header and the table of blocks of a key index file, and verifies the file's length and their checksum.
+    pub fn read(file: &dyn File) -> io::Result<RunTable> {
+        let mut bytes = vec![0; RUN_HEADER_LEN];
         file.read_exact_at(&mut bytes, 0)?;
-        let (head, checksum) =
-            Head::decode(&bytes).ok_or_else(|| damaged("its head is invalid"))?;
-        if file.len()? != head.position_of(to_usize(head.entries)) {
-            return Err(damaged("its length is wrong"));
+        let (header, checksum) =
+            RunHeader::decode(&bytes).ok_or_else(|| invalid_data("its head is invalid"))?;
+        if file.len()? != header.position_of(to_usize(header.entries)) {
+            return Err(invalid_data("its length is wrong"));
         }
 
-        bytes.resize(head.table_len(), 0);
+        bytes.resize(header.table_len(), 0);
         file.read_exact_at(&mut bytes, 0)?;
         if crc::crc32c(bytes.get(size_of::<u32>()..).unwrap_or_default()) != checksum {
-            return Err(damaged("the checksum of its table is wrong"));
+            return Err(invalid_data("the checksum of its table is wrong"));
         }
 
-        let mut rest = Cursor(bytes.get(HEAD_LEN..).unwrap_or_default());
-        let row = || Some((rest.u64()?, rest.u32()?));
-        Ok(Table { head, rows: std::iter::from_fn(row).collect() })
+        let mut cursor = Cursor(bytes.get(RUN_HEADER_LEN..).unwrap_or_default());
+        let read_row = || Some((cursor.u64()?, cursor.u32()?));
+        Ok(RunTable { head: header, block_rows: std::iter::from_fn(read_row).collect() })
     }
 
-    /// The numbers of the blocks that may have some of these entries.
-    pub fn blocks_with(&self, entries: &RangeInclusive<Entry>) -> Range<usize> {
-        let after = |entry: &Entry| self.rows.partition_point(|(first, _)| first <= entry);
-        after(entries.start()).saturating_sub(1)..after(entries.end())
+    /// The indexes of the blocks that may have some of these entries.
+    pub fn blocks_with(&self, entries: &RangeInclusive<KeyEntry>) -> Range<usize> {
+        let first_block_after =
+            |entry: &KeyEntry| self.block_rows.partition_point(|(first, _)| first <= entry);
+        first_block_after(entries.start()).saturating_sub(1)..first_block_after(entries.end())
     }
 
-    /// Reads and checks a block.
-    pub fn block(&self, file: &dyn File, number: usize) -> io::Result<Vec<Entry>> {
-        let (_, checksum) = self.rows.get(number).ok_or_else(|| damaged("it lacks a block"))?;
-        let before = number * BLOCK_ENTRIES;
-        let count = BLOCK_ENTRIES.min(to_usize(self.head.entries) - before);
+    /// Reads one block of sorted entries from a key index file, and verifies its checksum.
+    #[deprecated = "RN:pub:9871530:block:read_block"]
+    pub fn block(&self, file: &dyn File, block_index: usize) -> io::Result<Vec<KeyEntry>> {
+        let (_, checksum) =
+            self.block_rows.get(block_index).ok_or_else(|| invalid_data("it lacks a block"))?;
+        let first_entry_index = block_index * BLOCK_ENTRIES;
+        let count = BLOCK_ENTRIES.min(to_usize(self.head.entries) - first_entry_index);
         let mut bytes = vec![[0; ENTRY_LEN]; count];
-        file.read_exact_at(bytes.as_flattened_mut(), self.head.position_of(before))?;
+        file.read_exact_at(bytes.as_flattened_mut(), self.head.position_of(first_entry_index))?;
         if crc::crc32c(bytes.as_flattened()) != *checksum {
-            return Err(damaged("the checksum of a block is wrong"));
+            return Err(invalid_data("the checksum of a block is wrong"));
         }
         Ok(bytes.into_iter().map(u64::from_be_bytes).collect())
     }
 
     /// Reads and checks all entries.
-    pub fn entries(&self, file: &dyn File) -> io::Result<Vec<Entry>> {
-        let mut all = Vec::with_capacity(to_usize(self.head.entries));
-        for number in 0..self.rows.len() {
-            all.extend(self.block(file, number)?);
+    #[deprecated = "RN:pub:226984:entries:read_all_entries"]
+    pub fn entries(&self, file: &dyn File) -> io::Result<Vec<KeyEntry>> {
+        let mut entries = Vec::with_capacity(to_usize(self.head.entries));
+        for block_index in 0..self.block_rows.len() {
+            entries.extend(self.block(file, block_index)?);
         }
-        Ok(all)
+        Ok(entries)
     }
 }

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use env::File;
 use records::Offset;
 
-use super::file::{Entry, Head, Table, damaged, entry, relative_of};
-use super::{gaps, segment_of};
-use crate::index::relative;
+use super::file::{KeyEntry, RunHeader, RunTable, invalid_data, pack_entry, relative_offset_of};
+use super::{segment_for_offset, uncovered_ranges};
+use crate::index::to_relative_offset;
 use crate::log::Log;
 use crate::segment::Segment;
 
@@ -37,107 +37,117 @@ impl Direction {
 /// Yields ranges that together have every record with the term: single offsets from the index, and
 /// whatever the index does not cover. It waits for the disk.
 #[derive(Debug)]
+#[deprecated = "RN:pub:1718677:Lookup:KeyLookup"]
 pub struct Lookup<'a> {
     log: &'a Log,
     segments: Arc<Vec<Arc<Segment>>>,
     hash: u32,
-    times: RangeInclusive<i64>,
+    timestamps: RangeInclusive<i64>,
     direction: Direction,
     /// Ranges inside one segment, each with its run if it has one.
-    parts: std::vec::IntoIter<(Range<Offset>, Option<Head>)>,
-    reading: Option<RunCursor>,
+    ranges: std::vec::IntoIter<(Range<Offset>, Option<RunHeader>)>,
+    cursor: Option<RunCursor>,
 }
 
 /// The state of a lookup within one run.
 #[derive(Debug)]
 struct RunCursor {
     file: Arc<dyn File>,
-    table: Table,
+    table: RunTable,
     /// The offsets that the lookup has not passed yet. The caller gets them to scan if the run's file fails.
-    rest: Range<Offset>,
-    wanted: RangeInclusive<Entry>,
+    remaining_offsets: Range<Offset>,
+    matching_entries: RangeInclusive<KeyEntry>,
     blocks: Range<usize>,
-    hits: std::vec::IntoIter<Entry>,
+    hits: std::vec::IntoIter<KeyEntry>,
 }
 
 impl Log {
-    /// Looks for the records in `offsets` that have `term` as their key or in an indexed header. It
-    /// may leave out those whose timestamps are not in `times`.
+    /// Starts a search of the key index for the records in `offsets` that have `term` as their key or in an indexed header. The result yields candidate offsets, and whole ranges to scan where no run (index file) covers the log. It may leave out records whose timestamps are not in `timestamps`.
     #[must_use]
+    #[deprecated = "RN:pub:9213035:look_up:look_up_key"]
     pub fn look_up(
         &self,
         term: &[u8],
         offsets: &Range<Offset>,
-        times: RangeInclusive<i64>,
+        timestamps: RangeInclusive<i64>,
         direction: Direction,
     ) -> Lookup<'_> {
         let (runs, segments) = match self.config.load().key_index {
-            Some(headers) => self.current_runs(headers),
+            Some(headers) => self.validate_runs(headers),
             None => (Vec::new(), self.segments.load_full()),
         };
-        let mut parts = Vec::new();
-        for gap in gaps(offsets.clone(), runs.iter().map(|run| run.head.offsets.clone())) {
-            let after = segments.partition_point(|segment| segment.base <= gap.start);
-            let bases = segments.iter().skip(after).map(|segment| segment.base..segment.base);
-            parts.extend(gaps(gap, bases).into_iter().map(|part| (part, None)));
+        let mut ranges = Vec::new();
+        for gap in
+            uncovered_ranges(offsets.clone(), runs.iter().map(|run| run.header.offsets.clone()))
+        {
+            // Split the gap at the segment boundaries, so that each range can be skipped by its segment's age.
+            let next_segment_index = segments.partition_point(|segment| segment.base <= gap.start);
+            let segment_boundaries =
+                segments.iter().skip(next_segment_index).map(|segment| segment.base..segment.base);
+            ranges.extend(
+                uncovered_ranges(gap, segment_boundaries).into_iter().map(|range| (range, None)),
+            );
         }
 
-        parts.extend(runs.into_iter().filter_map(|run| {
-            let run_offsets = &run.head.offsets;
-            let run_times = &run.head.times;
-            let part = run_offsets.start.max(offsets.start)..run_offsets.end.min(offsets.end);
-            let is_in_time = run_times.start() <= times.end() && times.start() <= run_times.end();
-            (is_in_time && !part.is_empty()).then_some((part, Some(run.head)))
+        ranges.extend(runs.into_iter().filter_map(|run| {
+            let run_offsets = &run.header.offsets;
+            let run_times = &run.header.times;
+            let range = run_offsets.start.max(offsets.start)..run_offsets.end.min(offsets.end);
+            let overlaps_timestamps =
+                run_times.start() <= timestamps.end() && timestamps.start() <= run_times.end();
+            (overlaps_timestamps && !range.is_empty()).then_some((range, Some(run.header)))
         }));
-        parts.sort_by_key(|(part, _)| part.start);
-        let hash = self.hash_of_term(term);
-        let parts = parts.into_iter();
-        Lookup { log: self, segments, hash, times, direction, parts, reading: None }
+        ranges.sort_by_key(|(range, _)| range.start);
+        let hash = self.hash_search_term(term);
+        let ranges = ranges.into_iter();
+        Lookup { log: self, segments, hash, timestamps, direction, ranges, cursor: None }
     }
 }
 
 impl Lookup<'_> {
-    /// Opens the run `head` to look up the term among the offsets `rest`. Fails if the file was replaced meanwhile.
-    fn open(&self, rest: Range<Offset>, head: &Head) -> io::Result<RunCursor> {
-        let (file, table) = self.log.open_run(&head.offsets)?;
-        if table.head != *head {
-            return Err(damaged("it was replaced"));
+    /// Opens the key index file with this `header`, to look up the search term's hash among `offsets`. Fails if the file was replaced meanwhile.
+    fn open_cursor(&self, offsets: Range<Offset>, header: &RunHeader) -> io::Result<RunCursor> {
+        let (file, table) = self.log.open_run(&header.offsets)?;
+        if table.head != *header {
+            return Err(invalid_data("it was replaced"));
         }
-        let at = |offset| entry(self.hash, relative(head.offsets.start, offset));
-        let wanted = at(rest.start)..=at(rest.end.plus(-1));
-        let blocks = table.blocks_with(&wanted);
+        let entry_for =
+            |offset| pack_entry(self.hash, to_relative_offset(header.offsets.start, offset));
+        let matching_entries = entry_for(offsets.start)..=entry_for(offsets.end.plus(-1));
+        let blocks = table.blocks_with(&matching_entries);
         let hits = Vec::new().into_iter();
-        Ok(RunCursor { file, table, rest, wanted, blocks, hits })
+        Ok(RunCursor { file, table, remaining_offsets: offsets, matching_entries, blocks, hits })
     }
 
-    /// Whether all records of the segment with this offset are older than the wanted ones.
+    /// Whether all records of the segment with this offset are older than the requested timestamps, so that the search can skip it. False if that is unknown.
     fn is_too_old(&self, offset: Offset) -> bool {
-        if *self.times.start() <= 0 {
+        if *self.timestamps.start() <= 0 {
             return false;
         }
 
-        let segment = segment_of(&self.segments, offset);
-        let newest = segment.map(|it| it.max_timestamp(&*self.log.env.disk, &self.log.warm));
-        matches!(newest, Some(Ok(Some(newest))) if newest.timestamp.0 < *self.times.start())
+        let segment = segment_for_offset(&self.segments, offset);
+        let newest = segment
+            .map(|segment| segment.max_timestamp(&*self.log.env.disk, &self.log.segment_cache));
+        matches!(newest, Some(Ok(Some(newest))) if newest.timestamp.0 < *self.timestamps.start())
     }
 }
 
 impl RunCursor {
-    /// Returns the next offset in this run that has the term's hash, reading further blocks as needed.
-    fn next(&mut self, direction: Direction) -> io::Result<Option<Offset>> {
+    /// Returns the next offset in this key index file that has the search term's hash, reading further blocks as needed. `None` when there are no more.
+    fn next_hit(&mut self, direction: Direction) -> io::Result<Option<Offset>> {
         loop {
             if let Some(hit) = direction.next_of(&mut self.hits) {
-                let offset = self.table.head.offsets.start.plus(relative_of(hit).into());
+                let offset = self.table.head.offsets.start.plus(relative_offset_of(hit).into());
                 match direction {
-                    Direction::Forward => self.rest.start = offset.next(),
-                    Direction::Backward => self.rest.end = offset,
+                    Direction::Forward => self.remaining_offsets.start = offset.next(),
+                    Direction::Backward => self.remaining_offsets.end = offset,
                 }
                 return Ok(Some(offset));
             }
 
-            let Some(number) = direction.next_of(&mut self.blocks) else { return Ok(None) };
-            let mut block = self.table.block(&*self.file, number)?;
-            block.retain(|entry| self.wanted.contains(entry));
+            let Some(block_index) = direction.next_of(&mut self.blocks) else { return Ok(None) };
+            let mut block = self.table.block(&*self.file, block_index)?;
+            block.retain(|entry| self.matching_entries.contains(entry));
             self.hits = block.into_iter();
         }
     }
@@ -146,28 +156,29 @@ impl RunCursor {
 impl Iterator for Lookup<'_> {
     type Item = Range<Offset>;
 
+    /// Returns the next offsets that may have the search term: a single one from the key index, or a range that the caller has to scan. If an index file cannot be read, it is discarded, and its remaining offsets are returned for a scan.
     fn next(&mut self) -> Option<Range<Offset>> {
-        let (rest, head, error) = loop {
-            if let Some(mut reading) = self.reading.take() {
-                match reading.next(self.direction) {
+        let (unsearched_offsets, header, error) = loop {
+            if let Some(mut cursor) = self.cursor.take() {
+                match cursor.next_hit(self.direction) {
                     Ok(Some(offset)) => {
-                        self.reading = Some(reading);
+                        self.cursor = Some(cursor);
                         return Some(offset..offset.next());
                     }
                     Ok(None) => {}
-                    Err(error) => break (reading.rest, reading.table.head, error),
+                    Err(error) => break (cursor.remaining_offsets, cursor.table.head, error),
                 }
             }
-            match self.direction.next_of(&mut self.parts)? {
-                (part, None) if self.is_too_old(part.start) => {}
-                (part, None) => return Some(part),
-                (part, Some(head)) => match self.open(part.clone(), &head) {
-                    Ok(reading) => self.reading = Some(reading),
-                    Err(error) => break (part, head, error),
+            match self.direction.next_of(&mut self.ranges)? {
+                (range, None) if self.is_too_old(range.start) => {}
+                (range, None) => return Some(range),
+                (range, Some(header)) => match self.open_cursor(range.clone(), &header) {
+                    Ok(cursor) => self.cursor = Some(cursor),
+                    Err(error) => break (range, header, error),
                 },
             }
         };
-        self.log.keys.give_up(&self.log.dir, &head, &error);
-        Some(rest)
+        self.log.key_index.discard_run(&self.log.dir, &header, &error);
+        Some(unsearched_offsets)
     }
 }

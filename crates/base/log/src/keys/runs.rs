@@ -11,70 +11,76 @@ use env::disk::DirEntry;
 use parking_lot::Mutex;
 use records::Offset;
 
-use super::file::Head;
+use super::file::RunHeader;
 use super::runs;
 use crate::names;
 use crate::segment::Segment;
 
 /// The state that `index_keys` keeps between calls. If nothing has changed, the next call skips the search for gaps.
 #[derive(Debug, Default)]
-pub(super) struct Progress {
+pub(super) struct IndexingProgress {
     /// The log end, the number of runs and the number of damaged ranges when a call last found nothing to do.
-    pub(super) settled: Option<(Offset, usize, usize)>,
+    pub(super) idle_state: Option<(Offset, usize, usize)>,
     pub(super) retry_at: Duration,
 }
 
 /// What a log knows about its index.
 #[derive(Debug, Default)]
-pub(crate) struct Keys {
-    pub(super) runs: Mutex<Runs>,
+pub(crate) struct KeyIndex {
+    pub(super) runs: Mutex<IndexRuns>,
     /// The log may have files of the index, which have to be removed if it should have no index.
     pub(super) has_files: AtomicBool,
     /// The log end and the segments before the last call of `index_keys`, if that call left nothing to do.
-    pub(super) seen: Mutex<Option<IndexedState>>,
-    pub(super) progress: Mutex<runs::Progress>,
+    pub(super) caught_up_with: Mutex<Option<IndexedState>>,
+    pub(super) progress: Mutex<runs::IndexingProgress>,
 }
 
 type IndexedState = (Offset, Weak<Vec<Arc<Segment>>>);
 
 #[derive(Debug, Default)]
-pub(super) struct Runs {
+pub(super) struct IndexRuns {
     /// Files that were not checked yet.
     pub(super) unchecked: Vec<Range<Offset>>,
     /// In the order of their offsets.
-    pub(super) checked: Vec<Run>,
+    pub(super) checked: Vec<IndexRun>,
     /// Files to remove. Only the thread that writes files removes them.
-    pub(super) void: Vec<Range<Offset>>,
+    pub(super) obsolete: Vec<Range<Offset>>,
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Run {
-    pub(super) head: Head,
+pub(super) struct IndexRun {
+    pub(super) header: RunHeader,
     pub(super) segment: Weak<Segment>,
 }
 
-impl Keys {
-    /// The index of a log that is being opened. It reads no file yet.
-    pub fn found(names: &[DirEntry], log_end: Offset) -> Keys {
+impl KeyIndex {
+    /// The key index of a log that is being opened, from the names in its directory. Each of its files is a *run*, which covers a range of offsets. It reads no file yet.
+    #[deprecated = "RN:pub:3845939:found:from_dir_entries"]
+    pub fn found(entries: &[DirEntry], log_end: Offset) -> KeyIndex {
         // A run beyond the log end is invalid: a crash has taken its records, and other records will get their offsets.
-        let (unchecked, void) = files_in(names).partition(|offsets| offsets.end <= log_end);
-        let runs = Mutex::new(Runs { unchecked, void, checked: Vec::new() });
-        Keys { runs, has_files: files_in(names).next().is_some().into(), ..Keys::default() }
+        let (unchecked, obsolete) =
+            run_ranges_in(entries).partition(|offsets| offsets.end <= log_end);
+        let runs = Mutex::new(IndexRuns { unchecked, obsolete, checked: Vec::new() });
+        KeyIndex {
+            runs,
+            has_files: run_ranges_in(entries).next().is_some().into(),
+            ..KeyIndex::default()
+        }
     }
 
-    /// Discards a run whose file cannot be read. The next call of `index_keys` builds it again.
-    pub(super) fn give_up(&self, dir: &Path, head: &Head, error: &io::Error) {
+    /// Discards a run (one file of the key index) that cannot be read. The next call of `index_keys` builds it again.
+    pub(super) fn discard_run(&self, dir: &Path, header: &RunHeader, error: &io::Error) {
         let mut runs = self.runs.lock();
         // It may have been merged into a larger one meanwhile.
-        let Some(at) = runs.checked.iter().position(|run| run.head == *head) else { return };
-        runs.checked.remove(at);
-        *self.seen.lock() = None;
-        runs.void.push(head.offsets.clone());
-        let file = dir.join(names::keys_file(&head.offsets));
+        let Some(index) = runs.checked.iter().position(|run| run.header == *header) else { return };
+        runs.checked.remove(index);
+        *self.caught_up_with.lock() = None;
+        runs.obsolete.push(header.offsets.clone());
+        let file = dir.join(names::keys_file(&header.offsets));
         tracing::warn!(file = %file.display(), %error, "a part of the index of keys is built again");
     }
 }
 
-pub(super) fn files_in(names: &[DirEntry]) -> impl Iterator<Item = Range<Offset>> {
-    names.iter().filter_map(|entry| names::parse_keys_file(&entry.name))
+pub(super) fn run_ranges_in(entries: &[DirEntry]) -> impl Iterator<Item = Range<Offset>> {
+    entries.iter().filter_map(|entry| names::parse_keys_file(&entry.name))
 }

@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use records::{BatchBuilder, Codec, Offset, batches};
 
 use super::lookup::Direction;
-use super::runs::files_in;
+use super::runs::run_ranges_in;
 use crate::testing::{Bench, TOPIC};
 use crate::{Cleanup, CompactionConfig, FullSpeed, LogConfig, Repair, RepairOutcome, dump, names};
 
@@ -44,7 +44,7 @@ fn index(bench: &Bench) {
 }
 
 fn runs(bench: &Bench) -> Vec<Range<Offset>> {
-    files_in(&bench.log.env.disk.read_dir(bench.log.dir()).unwrap()).collect()
+    run_ranges_in(&bench.log.env.disk.read_dir(bench.log.dir()).unwrap()).collect()
 }
 
 fn path(bench: &Bench, run: &Range<Offset>) -> PathBuf {
@@ -326,7 +326,7 @@ proptest! {
         prop_assert!(runs.is_sorted_by(|a, b| a.end <= b.start), "void files are left: {runs:?}");
         let first = bench.log.segments.load()[0].base;
         prop_assert!(runs.iter().all(|it| first <= it.start && it.end <= bench.log.log_end()));
-        for gap in super::gaps(ALL, runs.into_iter()) {
+        for gap in super::uncovered_ranges(ALL, runs.into_iter()) {
             let sealed = gap.start.max(bench.log.log_start())..gap.end.min(active);
             if !sealed.is_empty() {
                 let slice = bench.log.read(sealed.start, sealed.end, 1, true).unwrap();

@@ -1,13 +1,8 @@
 //! Finds damage in an open log and keeps readers away from it.
 //!
-//! Readers compare their position in the log with the list of damaged ranges, which is published as
-//! a whole and which almost no log has. A read that runs into unknown damage returns an error and
-//! adds the segment to [`Suspects`](crate::log::suspects::Suspects). The owner of that list has the segment examined later, so that
-//! readers do not wait for it.
+//! Readers compare their position in the log with the list of damaged ranges, which is published as a whole and which almost no log has. A read that runs into unknown damage returns an error and adds the segment to [`SuspectSegments`](crate::log::suspects::SuspectSegments). The owner of that list has the segment examined later, so that readers do not wait for it.
 //!
-//! Examining a segment takes no lock. Only if something was found, it takes `syncing` and checks
-//! that the segment is still part of the log. Changes by truncation, retention or compaction are
-//! not damage.
+//! Examining a segment takes no lock. Only if something was found, it takes `sync_lock` and checks that the segment is still part of the log. Changes by truncation, retention or compaction are not damage.
 
 use std::io;
 use std::path::Path;
@@ -18,15 +13,15 @@ use records::Offset;
 use thiserror::Error;
 
 use super::Log;
-use crate::damage::{Damage, Hole};
+use crate::damage::{Damage, DamagedRegion};
 use crate::epochs::Epochs;
 use crate::error::{LogError, ReadError};
-use crate::examine::{DamagedPart, ExamineError, SegmentToCheck, examine};
-use crate::pace::Pace;
+use crate::examine::{DamagedPart, ExamineError, SegmentToCheck, find_damaged_parts};
 use crate::quarantine::Quarantine;
-use crate::segment::{Extent, Segment};
+use crate::segment::{Segment, SegmentEnd};
+use crate::throttle::Pace;
 
-/// The result of an examination.
+/// The result of a scrub, which verifies every batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ScrubReport {
     /// The number of examined segments.
@@ -34,6 +29,7 @@ pub struct ScrubReport {
     /// Their size in bytes.
     pub bytes: u64,
     /// The number of newly found damaged ranges.
+    #[deprecated = "RN:pub:3165460:found:new_damaged_ranges"]
     pub found: u64,
 }
 
@@ -51,141 +47,152 @@ pub enum ScrubError {
 impl Log {
     /// The damaged ranges, in offset order.
     #[must_use]
+    #[deprecated = "RN:pub:1923957:damages:damaged_ranges"]
     pub fn damages(&self) -> Vec<Damage> {
-        self.quarantine.load().as_ref().map_or(Vec::new(), |known| known.ranges().to_vec())
+        self.quarantine
+            .load()
+            .as_ref()
+            .map_or(Vec::new(), |quarantine| quarantine.ranges().to_vec())
     }
 
     /// Checks every batch in all segments, and quarantines damaged ranges.
-    pub fn scrub(&self, pace: &dyn Pace) -> Result<ScrubReport, ScrubError> {
-        self.scrub_where(|_| true, pace)
+    pub fn scrub(&self, throttle: &dyn Pace) -> Result<ScrubReport, ScrubError> {
+        self.scrub_where(|_| true, throttle)
     }
 
     /// Like [`Log::scrub`], for the segment with this base offset. Does nothing if there is none.
-    pub fn scrub_segment(&self, base: Offset, pace: &dyn Pace) -> Result<ScrubReport, ScrubError> {
-        self.scrub_where(|segment| segment.base == base, pace)
+    pub fn scrub_segment(
+        &self,
+        base_offset: Offset,
+        throttle: &dyn Pace,
+    ) -> Result<ScrubReport, ScrubError> {
+        self.scrub_where(|segment| segment.base == base_offset, throttle)
     }
 
-    /// Like [`Log::scrub`], for the segment with this file.
+    /// Verifies every batch of the segment whose file is `path`, and quarantines damaged ranges, so that they are no longer served.
     pub(crate) fn scrub_file(
         &self,
         path: &Path,
-        pace: &dyn Pace,
+        throttle: &dyn Pace,
     ) -> Result<ScrubReport, ScrubError> {
-        self.scrub_where(|segment| segment.path() == path, pace)
+        self.scrub_where(|segment| segment.path() == path, throttle)
     }
 
-    /// Examines each segment for which `is_meant` returns true, and quarantines its damage.
+    /// Verifies every batch of the segments for which `is_selected` returns true, and quarantines damaged ranges, so that they are no longer served.
     fn scrub_where(
         &self,
-        is_meant: impl Fn(&Segment) -> bool,
-        pace: &dyn Pace,
+        is_selected: impl Fn(&Segment) -> bool,
+        throttle: &dyn Pace,
     ) -> Result<ScrubReport, ScrubError> {
-        let mut done = ScrubReport::default();
-        for segment in self.segments.load_full().iter().filter(|segment| is_meant(segment)) {
-            self.examine(segment, pace, &mut done)?;
+        let mut report = ScrubReport::default();
+        for segment in self.segments.load_full().iter().filter(|segment| is_selected(segment)) {
+            self.scrub_one(segment, throttle, &mut report)?;
         }
-        Ok(done)
+        Ok(report)
     }
 
-    /// Checks every batch of one segment, quarantines what is damaged, and adds to the counts in `done`.
-    fn examine(
+    /// Verifies every batch of one segment, quarantines what is damaged so that it is no longer served, and adds to the counts in `report`.
+    fn scrub_one(
         &self,
         segment: &Arc<Segment>,
-        pace: &dyn Pace,
-        done: &mut ScrubReport,
+        throttle: &dyn Pace,
+        report: &mut ScrubReport,
     ) -> Result<(), ScrubError> {
-        let (extent, epochs) = {
+        let (segment_end, epochs) = {
             // An append makes a batch visible before it adds the epoch to the list.
             let _writer = self.writer.lock();
             (segment.extent(), self.epochs.read().clone())
         };
 
-        if extent.next <= self.log_start() {
+        if segment_end.next <= self.log_start() {
             // Nobody can read this segment, and it will be deleted. After a crash, it may be there
             // although the next one is already deleted.
             return Ok(());
         }
 
-        let examined = self.flaws(segment, extent, &epochs, pace);
-        let flaws = match examined {
-            Ok(Some(flaws)) => flaws,
+        let result = self.find_segment_damage(segment, segment_end, &epochs, throttle);
+        let damaged_parts = match result {
+            Ok(Some(damaged_parts)) => damaged_parts,
             Ok(None) => return Err(ScrubError::Stopped),
             // The segment was deleted in the meantime.
             Err(_) if !self.has_segment(segment) => return Ok(()),
             Err(error) => return Err(error.into()),
         };
 
-        done.segments += 1;
-        done.bytes += u64::from(extent.size);
-        if !flaws.is_empty() {
-            done.found += self.quarantine_flaws(segment, flaws)?;
+        report.segments += 1;
+        report.bytes += u64::from(segment_end.size);
+        if !damaged_parts.is_empty() {
+            report.found += self.quarantine_parts(segment, damaged_parts)?;
         }
         Ok(())
     }
 
-    /// Finds the flaws of a segment. Returns `None` if `pace` stopped the examination.
-    fn flaws(
+    /// Verifies the batches of a segment up to `segment_end`, and returns its damaged parts. A missing file is damaged as a whole. Returns `None` if `throttle` stopped the check.
+    fn find_segment_damage(
         &self,
         segment: &Segment,
-        extent: Extent,
+        segment_end: SegmentEnd,
         epochs: &Epochs,
-        pace: &dyn Pace,
+        throttle: &dyn Pace,
     ) -> Result<Option<Vec<DamagedPart>>, LogError> {
         let path = segment.path();
-        let failed = |error| LogError::io(&path, "read", error);
+        let to_error = |error| LogError::io(&path, "read", error);
         // Open the file separately, so that the examined data does not stay in the page cache.
         let file = match self.env.disk.open(&path, OpenMode::Read) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 return Ok(Some(vec![DamagedPart {
                     position: 0,
-                    end_position: extent.size,
+                    end_position: segment_end.size,
                     first: segment.base,
-                    end: extent.next,
+                    end: segment_end.next,
                     what: "the file is missing".to_owned(),
                 }]));
             }
-            file => file.map_err(failed)?,
+            file => file.map_err(to_error)?,
         };
 
-        let len = file.len().map_err(failed)?;
-        let size = u32::try_from(len).unwrap_or(u32::MAX).min(extent.size);
+        let len = file.len().map_err(to_error)?;
+        let size = u32::try_from(len).unwrap_or(u32::MAX).min(segment_end.size);
         let to_check = SegmentToCheck {
             file: &*file,
             base: segment.base,
             size,
-            end: extent.next,
+            end: segment_end.next,
             is_exact: true,
             contiguous_from: Offset::MAX,
             epoch_of: &|offset| epochs.of(offset),
         };
 
-        let spent = &mut |bytes: usize| {
+        let continue_after = &mut |bytes: usize| {
             // Do not let the log be closed as idle in the meantime.
             self.touch();
-            pace.spent(u64::try_from(bytes).unwrap_or(u64::MAX))
+            throttle.spent(u64::try_from(bytes).unwrap_or(u64::MAX))
         };
 
-        match examine(&to_check, spent) {
-            Ok(mut flaws) => {
-                if let Some(last) = flaws.last_mut().filter(|last| last.end_position == size) {
+        match find_damaged_parts(&to_check, continue_after) {
+            Ok(mut damaged_parts) => {
+                if let Some(last_part) =
+                    damaged_parts.last_mut().filter(|last_part| last_part.end_position == size)
+                {
                     // Include the missing end of the file.
-                    last.end_position = extent.size;
+                    last_part.end_position = segment_end.size;
                 }
-                Ok(Some(flaws))
+                Ok(Some(damaged_parts))
             }
             Err(ExamineError::Stopped) => Ok(None),
-            Err(ExamineError::Io(error)) => Err(failed(error)),
+            Err(ExamineError::Io(error)) => Err(to_error(error)),
         }
     }
 
-    /// Quarantines damaged parts of a segment. Returns how many were not known before.
-    fn quarantine_flaws(
+    /// Adds damaged parts of a segment to the log's quarantine, the durable list of ranges that are no longer served. Returns how many were not known before.
+    fn quarantine_parts(
         &self,
         segment: &Arc<Segment>,
-        flaws: Vec<DamagedPart>,
+        damaged_parts: Vec<DamagedPart>,
     ) -> Result<u64, LogError> {
-        let _one_at_a_time = self.syncing.lock();
+        let _guard = self.sync_lock.lock();
         if !self.has_segment(segment) {
+            // Retention, truncation or compaction has replaced the segment, which is not damage.
             return Ok(0);
         }
         if self.is_closed() {
@@ -194,16 +201,20 @@ impl Log {
 
         let current = self.quarantine.load_full();
         let mut quarantine = current.map_or(Quarantine::default(), |current| (*current).clone());
-        let now = self.env.clock.wall_ms();
+        let now_ms = self.env.clock.wall_ms();
         let durable_end = self.durable_end();
-        let mut new = Vec::new();
+        let mut new_ranges = Vec::new();
 
         // Ignore records that are not durable: recovery would truncate them.
-        for flaw in flaws.into_iter().filter(|flaw| flaw.end <= durable_end) {
-            new.extend(quarantine.add(&Damage::of(flaw, segment.base, now)).cloned());
+        for damaged_part in
+            damaged_parts.into_iter().filter(|damaged_part| damaged_part.end <= durable_end)
+        {
+            new_ranges.extend(
+                quarantine.add(&Damage::from_part(damaged_part, segment.base, now_ms)).cloned(),
+            );
         }
 
-        if new.is_empty() {
+        if new_ranges.is_empty() {
             return Ok(0);
         }
 
@@ -212,32 +223,36 @@ impl Log {
         self.quarantine.store(Some(quarantine.clone()));
 
         // The range is quarantined from now on, even while the list is still being written.
-        for added in new.iter() {
-            added.report(&self.dir);
+        for range in new_ranges.iter() {
+            range.log_error(&self.dir);
         }
-        self.check_open()?;
+        self.ensure_writable()?;
         quarantine.write(&self.env, &self.dir)?;
-        Ok(new.len() as u64)
+        Ok(new_ranges.len() as u64)
     }
 
     /// The damaged parts of a segment's file.
-    pub(crate) fn holes(&self, segment: Offset) -> Option<Vec<Hole>> {
-        self.quarantine.load().as_ref().and_then(|known| known.holes(segment))
+    pub(crate) fn damaged_regions(&self, base_offset: Offset) -> Option<Vec<DamagedRegion>> {
+        self.quarantine.load().as_ref().and_then(|quarantine| quarantine.holes(base_offset))
     }
 
-    /// Removes damaged ranges for which `fits` returns false. The caller holds `syncing`.
-    pub(crate) fn retain_damage(&self, fits: impl Fn(&Damage) -> bool) -> Result<(), LogError> {
+    /// Removes from the log's quarantine (its durable list of damaged ranges) those for which `should_retain` returns false. The caller holds `sync_lock`.
+    pub(crate) fn retain_damaged_ranges(
+        &self,
+        should_retain: impl Fn(&Damage) -> bool,
+    ) -> Result<(), LogError> {
         let Some(current) = self.quarantine.load_full() else { return Ok(()) };
         let mut quarantine = (*current).clone();
-        if quarantine.retain(fits) {
-            self.fenced_unless_passing(quarantine.write(&self.env, &self.dir))?;
+        let has_changed = quarantine.retain(should_retain);
+        if has_changed {
+            self.fence_dir_unless_transient(quarantine.write(&self.env, &self.dir))?;
             let remaining = (!quarantine.is_empty()).then(|| Arc::new(quarantine));
             self.quarantine.store(remaining);
         }
         Ok(())
     }
 
-    /// The offset up to which the log can be read from `from` without running into damage.
+    /// The offset, at most `end`, up to which the log can be read from `from` without running into a quarantined (damaged) range. Fails if `from` is inside one.
     pub(crate) fn undamaged_end(&self, from: Offset, end: Offset) -> Result<Offset, ReadError> {
         let quarantine = self.quarantine.load();
         let Some(ranges) = &*quarantine else { return Ok(end) };
@@ -247,16 +262,21 @@ impl Log {
                 path: self.dir.clone(),
                 damage: Box::new(damage.clone()),
             }),
-            None => Ok(ranges.next_after(from).map_or(end, |next| end.min(next))),
+            None => Ok(ranges.next_after(from).map_or(end, |damage_start| end.min(damage_start))),
         }
     }
 
-    /// If a read found damage, schedules an examination of the segment.
-    pub(crate) fn reporting_damage<T>(&self, result: Result<T, LogError>) -> Result<T, LogError> {
-        if let (Err(LogError::Damaged { path, .. }), Some(suspects)) = (&result, &self.suspects) {
+    /// Passes the `result` of a read through. If it found damage, queues the segment for a scrub, which will quarantine the damaged range.
+    pub(crate) fn queue_scrub_on_damage<T>(
+        &self,
+        result: Result<T, LogError>,
+    ) -> Result<T, LogError> {
+        if let (Err(LogError::Damaged { path, .. }), Some(suspect_segments)) =
+            (&result, &self.suspect_segments)
+        {
             let segments = self.segments.load();
             if let Some(segment) = segments.iter().find(|segment| segment.path() == *path) {
-                suspects.0.lock().insert((self.dir.clone(), segment.base));
+                suspect_segments.0.lock().insert((self.dir.clone(), segment.base));
             }
         }
         result

@@ -1,7 +1,7 @@
 //! Overwrites a damaged range with the same batches from another replica.
 //!
 //! Replicas store batches verbatim. So batches that have the range's offsets, epochs and size are the bytes that were there. Anything
-//! else is refused: compaction has changed one of the two logs, or a file has lost bytes. A gap in the offsets is accepted only if one
+//! else is rejected: compaction has changed one of the two logs, or a file has lost bytes. A gap in the offsets is accepted only if one
 //! response spans the whole range. Otherwise an old batch could replace a later one of the same size.
 //!
 //! The range stays quarantined until all of it is written and synced. A crash before that leaves it as damaged as it was.
@@ -17,53 +17,58 @@ use crate::error::LogError;
 
 /// The progress of the repair of one damaged range, which is overwritten from its beginning on.
 #[derive(Debug)]
+#[deprecated = "RN:pub:3299164:Repair:RangeRepair"]
 pub struct Repair {
     damage: Damage,
     position: u32,
-    next: Offset,
+    next_offset: Offset,
 }
 
 /// The result of one step of a repair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RepairOutcome {
     /// More batches are needed.
+    #[deprecated = "RN:pub:394231:Partly:Incomplete"]
     Partly,
     /// The range can be read again.
+    #[deprecated = "RN:pub:2535381:Wholly:Complete"]
     Wholly,
-    /// The batches are refused. They differ from those that were there, or they are transactional and the log's transaction state was
-    /// rebuilt without them.
+    /// The batches are rejected. They differ from those that were there, or they are transactional and the log's transaction state was rebuilt without them.
+    #[deprecated = "RN:pub:7375431:Misfit:Rejected"]
     Misfit,
     /// The log no longer has this range.
+    #[deprecated = "RN:pub:3677503:Gone:RangeGone"]
     Gone,
 }
 
 impl Repair {
     /// Begins the repair of `damage`. Nothing is written yet.
     #[must_use]
+    #[deprecated = "RN:pub:7930785:of:new"]
     pub fn of(damage: Damage) -> Repair {
-        Repair { position: damage.position, next: damage.first, damage }
+        Repair { position: damage.position, next_offset: damage.first, damage }
     }
 
     /// The offsets that are still missing.
     #[must_use]
+    #[deprecated = "RN:pub:8990572:missing:missing_offsets"]
     pub fn missing(&self) -> std::ops::Range<Offset> {
-        self.next..self.damage.end
+        self.next_offset..self.damage.end
     }
 }
 
 impl Log {
-    /// Checks that `bytes`, batches from another replica, fit the next part of the damaged range, then writes and syncs them there.
-    /// Once the whole range is written, lifts its quarantine.
+    /// Overwrites the next part of a quarantined (damaged) range with `bytes`, batches from another replica, and syncs them. They must match the range in offsets, leader epochs and size. Once the whole range is written, it is served again.
     pub fn repair(&self, repair: &mut Repair, bytes: &[u8]) -> Result<RepairOutcome, LogError> {
-        let _one_at_a_time = self.syncing.lock();
-        self.check_open()?;
+        let _guard = self.sync_lock.lock();
+        self.ensure_writable()?;
         let damage = &repair.damage;
         let segments = self.segments.load_full();
         if !self.damages().contains(damage) {
             return Ok(RepairOutcome::Gone);
         }
 
-        let mut next = repair.next;
+        let mut next_offset = repair.next_offset;
         let mut has_gap = false;
         for batch in batches(bytes) {
             let Ok(header) = batch.and_then(|batch| batch.check_crc().map(|()| batch.header))
@@ -71,28 +76,30 @@ impl Log {
                 return Ok(RepairOutcome::Misfit);
             };
 
-            if header.base_offset < next
+            // The transaction state was rebuilt without this range, so it would not know of transactional batches there.
+            if header.base_offset < next_offset
                 || self.epoch_of(header.base_offset) != Some(header.leader_epoch)
-                || (self.has_missed(damage) && header.attributes.is_transactional())
+                || (self.was_skipped_by_replay(damage) && header.attributes.is_transactional())
             {
                 return Ok(RepairOutcome::Misfit);
             }
 
-            has_gap |= header.base_offset > next;
-            next = header.next_offset();
+            has_gap |= header.base_offset > next_offset;
+            next_offset = header.next_offset();
         }
 
-        let end = u64::from(repair.position) + bytes.len() as u64;
-        let is_whole = end == u64::from(damage.end_position);
-        let fits = if is_whole {
-            next == damage.end && (!has_gap || repair.position == damage.position)
+        let end_position = u64::from(repair.position) + bytes.len() as u64;
+        let completes_range = end_position == u64::from(damage.end_position);
+        // A gap in the offsets is accepted only if `bytes` span the whole range. Otherwise an old batch could replace a later one of the same size.
+        let fits = if completes_range {
+            next_offset == damage.end && (!has_gap || repair.position == damage.position)
         } else {
-            end < u64::from(damage.end_position) && next < damage.end && !has_gap
+            end_position < u64::from(damage.end_position) && next_offset < damage.end && !has_gap
         };
         let segment = segments.iter().find(|segment| segment.base == damage.segment);
 
-        let Some(segment) =
-            segment.filter(|it| fits && !bytes.is_empty() && self.env.disk.exists(&it.path()))
+        let Some(segment) = segment
+            .filter(|segment| fits && !bytes.is_empty() && self.env.disk.exists(&segment.path()))
         else {
             return Ok(RepairOutcome::Misfit);
         };
@@ -101,43 +108,48 @@ impl Log {
         let write = || {
             let file = self.env.disk.open(&path, OpenMode::Write)?;
             // The age of a segment without timestamps counts from this time.
-            let modified = file.modified_ms()?;
+            let modified_ms = file.modified_ms()?;
             file.write_all_at(&[IoSlice::new(bytes)], repair.position.into())?;
-            file.set_modified_ms(modified)?;
+            file.set_modified_ms(modified_ms)?;
             file.sync_data()
         };
 
-        self.fenced_unless_passing(
-            write().map_err(|error| LogError::of_write(&path, "repair", error)),
+        self.fence_dir_unless_transient(
+            write().map_err(|error| LogError::from_write(&path, "repair", error)),
         )?;
-        if !is_whole {
-            repair.position = u32::try_from(end).unwrap_or(u32::MAX);
-            repair.next = next;
+        if !completes_range {
+            repair.position = u32::try_from(end_position).unwrap_or(u32::MAX);
+            repair.next_offset = next_offset;
             return Ok(RepairOutcome::Partly);
         }
 
-        // Remove the segment's hole before the quarantine: a reader that is let into the range must not skip it.
-        let others = self
-            .holes(segment.base)
+        // Update the segment before the quarantine: a reader that is let into the range must not skip it.
+        let other_regions = self
+            .damaged_regions(segment.base)
             .into_iter()
             .flatten()
-            .filter(|hole| hole.position != damage.position);
-        segment.set_holes(Some(Vec::from_iter(others)).filter(|holes| !holes.is_empty()));
-        self.retain_damage(|known| known != damage)?;
+            .filter(|region| region.position != damage.position);
+        segment.set_holes(
+            Some(Vec::from_iter(other_regions))
+                .filter(|damaged_regions| !damaged_regions.is_empty()),
+        );
+        self.retain_damaged_ranges(|range| range != damage)?;
         Ok(RepairOutcome::Wholly)
     }
 
-    /// Whether the log may have missed the end of a transaction, because it was replayed with damage that is still there.
+    /// Whether the log may have missed the end of a transaction, because its state was rebuilt despite damage that is still there.
     #[must_use]
+    #[deprecated = "RN:pub:7530227:doubts_transactions:may_have_missed_markers"]
     pub fn doubts_transactions(&self) -> bool {
-        self.replayed_with.load().is_some()
+        self.quarantine_at_replay.load().is_some()
             && self.damages().iter().any(|damage| damage.end > damage.first.max(self.log_start()))
     }
 
-    /// Whether a part of the range was already damaged when the log was replayed.
-    fn has_missed(&self, damage: &Damage) -> bool {
-        let replayed_with = self.replayed_with.load();
-        let mut missed = replayed_with.iter().flat_map(|quarantine| quarantine.ranges());
-        missed.any(|range| range.first < damage.end && damage.first < range.end)
+    /// Whether a part of the range was already damaged when the log last rebuilt its producer and transaction state.
+    fn was_skipped_by_replay(&self, damage: &Damage) -> bool {
+        let quarantine_at_replay = self.quarantine_at_replay.load();
+        let mut skipped_ranges =
+            quarantine_at_replay.iter().flat_map(|quarantine| quarantine.ranges());
+        skipped_ranges.any(|range| range.first < damage.end && damage.first < range.end)
     }
 }

@@ -8,9 +8,9 @@ use records::Offset;
 
 /// Segments in which a read found damage and that are yet to be examined.
 #[derive(Debug, Default)]
-pub(crate) struct Suspects(pub(super) Mutex<BTreeSet<(PathBuf, Offset)>>);
+pub(crate) struct SuspectSegments(pub(super) Mutex<BTreeSet<(PathBuf, Offset)>>);
 
-impl Suspects {
+impl SuspectSegments {
     /// Removes and returns one: the partition directory and the base offset of the segment.
     pub fn pop(&self) -> Option<(PathBuf, Offset)> {
         self.0.lock().pop_first()

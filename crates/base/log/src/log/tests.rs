@@ -397,7 +397,7 @@ mod at_once {
         let dir = LogDir::open(&temp.0, &temp.1, 1).unwrap();
         let elsewhere = temp.1.with_extension("elsewhere");
         temp.0.disk.rename(&temp.1, &elsewhere).unwrap();
-        let synced = dir.write_behind();
+        let synced = dir.flush_page_cache();
         temp.0.disk.rename(&elsewhere, &temp.1).unwrap();
         synced.unwrap();
     }

@@ -6,7 +6,7 @@ use records::Offset;
 use uuid::Uuid;
 
 use super::LogDir;
-use crate::catalogue::Marks;
+use crate::catalogue::CheckpointOffsets;
 use crate::config::LogConfig;
 use crate::error::LogError;
 use crate::log::Log;
@@ -25,8 +25,9 @@ impl LogDir {
         config: impl Into<Arc<LogConfig>>,
         (log_start, log_end): (Offset, Offset),
     ) -> Result<Arc<Log>, LogError> {
-        let marks = Marks { log_start, recovery_point: log_end, durable_end: log_end };
-        self.logs.lock().catalogue.entry((topic_id, partition), topic).marks = marks;
+        let offsets =
+            CheckpointOffsets { log_start, recovery_point: log_end, durable_end: log_end };
+        self.logs.lock().catalogue.entry((topic_id, partition), topic).marks = offsets;
         self.open_log(topic, partition, topic_id, config)
     }
 }

@@ -8,7 +8,7 @@ use std::sync::atomic::AtomicBool;
 use env::disk::DirEntry;
 use parking_lot::Mutex;
 
-use crate::catalogue::Key;
+use crate::catalogue::TopicIdPartition;
 use crate::log::Log;
 use crate::names;
 
@@ -16,28 +16,30 @@ use crate::names;
 #[derive(Debug, Default)]
 pub(super) struct DeletedPartitions {
     /// The renamed partition directories, with their logs if those were open.
-    pub(super) waiting: Mutex<VecDeque<(PathBuf, Option<Arc<Log>>)>>,
+    pub(super) pending_removal: Mutex<VecDeque<(PathBuf, Option<Arc<Log>>)>>,
     /// The directories that stay until the new copy of their partition is complete.
-    pub(super) replaced: Mutex<Vec<(Key, PathBuf)>>,
+    pub(super) replaced: Mutex<Vec<(TopicIdPartition, PathBuf)>>,
     /// Held while files are removed. [`LogDir::wait_for_removal`](crate::LogDir::wait_for_removal) takes it to wait for that.
-    pub(super) removing: Mutex<()>,
+    pub(super) removal_lock: Mutex<()>,
     /// Some deletions are not in the journal yet, because the disk was full.
-    pub(super) is_unrecorded: AtomicBool,
+    pub(super) has_unrecorded: AtomicBool,
 }
 
 impl DeletedPartitions {
     /// Adds a directory that no log uses.
     pub fn add(&self, dir: PathBuf) {
-        self.waiting.lock().push_back((dir, None));
+        self.pending_removal.lock().push_back((dir, None));
     }
 
-    /// Finds the interrupted deletions among the entries of the log directory `path`. No log of these partitions is open.
+    /// Finds, among the `entries` of the log directory `path`, the renamed partition directories whose files the last process did not remove: deleted ones, and the old copies of replicas that are being copied anew.
     pub fn find_interrupted(path: &Path, entries: Vec<DirEntry>) -> DeletedPartitions {
         let replaced = Mutex::new(find_replaced(path, &entries));
-        let doomed = |entry: &DirEntry| entry.is_dir && entry.name.ends_with(names::DELETED_DIR);
-        let left = entries.into_iter().filter(doomed).map(|entry| (path.join(entry.name), None));
+        let is_deleted =
+            |entry: &DirEntry| entry.is_dir && entry.name.ends_with(names::DELETED_DIR);
+        let deleted_dirs =
+            entries.into_iter().filter(is_deleted).map(|entry| (path.join(entry.name), None));
         DeletedPartitions {
-            waiting: Mutex::new(left.collect()),
+            pending_removal: Mutex::new(deleted_dirs.collect()),
             replaced,
             ..DeletedPartitions::default()
         }
@@ -45,12 +47,13 @@ impl DeletedPartitions {
 }
 
 /// Finds the replaced partitions among the entries of the log directory `path`.
-fn find_replaced(path: &Path, entries: &[DirEntry]) -> Vec<(Key, PathBuf)> {
-    let parse = |entry: &DirEntry| Some((replaced_key(&entry.name)?, path.join(&entry.name)));
+fn find_replaced(path: &Path, entries: &[DirEntry]) -> Vec<(TopicIdPartition, PathBuf)> {
+    let parse = |entry: &DirEntry| Some((parse_replaced_dir(&entry.name)?, path.join(&entry.name)));
     entries.iter().filter_map(parse).collect()
 }
 
-fn replaced_key(name: &str) -> Option<Key> {
+/// Parses the topic id and the partition index from a name like `TOPIC-PARTITION.TOPIC_ID.PARTITION.UNIQUE-replaced`.
+fn parse_replaced_dir(name: &str) -> Option<TopicIdPartition> {
     let mut parts = name.strip_suffix(names::REPLACED_DIR)?.rsplit('.').skip(1);
     let partition = parts.next()?.parse().ok()?;
     Some((names::parse_id(parts.next()?)?, partition))

@@ -14,10 +14,10 @@ use crate::names;
 use crate::names::{LOCK, META, REPLACES_LOST};
 
 /// The line of `meta.properties` that distinguishes our log directories from Kafka's.
-const OUR_LINE: &str = "walser.version=1";
+const WALSER_VERSION_LINE: &str = "walser.version=1";
 
 /// Largest `meta.properties` that is read, in bytes.
-const META_MAX: u64 = 1 << 20;
+const META_BYTES_MAX: u64 = 1 << 20;
 
 /// Why a directory cannot be used as a log directory.
 #[derive(Debug, Error)]
@@ -85,6 +85,7 @@ pub enum LogDirError {
 
 /// Identifies a log directory and the node it belongs to.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:1570667:Identity:LogDirIdentity"]
 pub struct Identity {
     /// The cluster id.
     pub cluster_id: String,
@@ -95,6 +96,7 @@ pub struct Identity {
 }
 
 /// A log directory that belongs to this node. It stays locked until the claim is dropped.
+#[deprecated = "RN:pub:2647109:Claim:LogDirClaim"]
 pub struct Claim {
     /// The directory's identity.
     pub identity: Identity,
@@ -110,9 +112,8 @@ impl std::fmt::Debug for Claim {
 }
 
 impl Claim {
-    /// Locks a log directory of the node. A directory that is missing or empty is initialized
-    /// first, with the given cluster id and directory id. Those that are not given are drawn at
-    /// random.
+    /// Locks a log directory for this node, and checks that its `meta.properties` matches the node and cluster. A directory that is missing or empty is initialized first, with the given cluster id and directory id. Those that are not given are drawn at random.
+    #[deprecated = "RN:pub:3112109:take:acquire"]
     pub fn take(
         env: &Env,
         path: &Path,
@@ -121,52 +122,54 @@ impl Claim {
         directory_id: Option<Uuid>,
     ) -> Result<Claim, LogDirError> {
         let disk = &*env.disk;
-        let known = check_ours(disk, path)?;
-        create_durably(disk, path).map_err(|source| unwritable(path, source))?;
+        // This comes before the lock file is created, so that a foreign directory is never changed.
+        let is_initialized = is_initialized_dir(disk, path)?;
+        create_durably(disk, path).map_err(|source| unwritable_error(path, source))?;
         let lock = disk.lock(&path.join(LOCK)).map_err(|source| match source.kind() {
             io::ErrorKind::WouldBlock => LogDirError::Locked { path: path.to_owned() },
-            _ => unwritable(path, source),
+            _ => unwritable_error(path, source),
         })?;
 
-        if known.is_some() {
+        if is_initialized {
             let identity = read_identity(disk, path)?;
             identity.check(path, node_id, cluster_id)?;
             return Ok(Claim { identity, is_new: false, lock });
         }
 
-        let random = || Uuid::from_bytes(env.random.id());
+        let random_id = || Uuid::from_bytes(env.random.id());
         let identity = Identity {
-            cluster_id: cluster_id.map_or_else(|| names::id_text(random()), str::to_owned),
+            cluster_id: cluster_id.map_or_else(|| names::id_text(random_id()), str::to_owned),
             node_id,
-            directory_id: directory_id.unwrap_or_else(random),
+            directory_id: directory_id.unwrap_or_else(random_id),
         };
-        disk.replace(&path.join(META), identity_text(&identity).as_bytes())
-            .map_err(|source| unwritable(path, source))?;
+        disk.replace(&path.join(META), format_meta_properties(&identity).as_bytes())
+            .map_err(|source| unwritable_error(path, source))?;
         Ok(Claim { identity, is_new: true, lock })
     }
 
     /// Reads the identity without locking or changing the directory. Returns `None` if it is
     /// missing or empty.
+    #[deprecated = "RN:pub:260216:look:peek_identity"]
     pub fn look(disk: &dyn Disk, path: &Path) -> Result<Option<Identity>, LogDirError> {
-        check_ours(disk, path)?.map(|()| read_identity(disk, path)).transpose()
+        is_initialized_dir(disk, path)?.then(|| read_identity(disk, path)).transpose()
     }
 }
 
 impl Identity {
-    /// Checks that the directory at `path` belongs to this node and cluster.
+    /// Checks that the log directory at `path`, which has this identity, belongs to the node and, if one is given, to the cluster.
     pub fn check(
         &self,
         path: &Path,
         node_id: i32,
         cluster_id: Option<&str>,
     ) -> Result<(), LogDirError> {
-        if let Some(expected) = cluster_id
-            && expected != self.cluster_id
+        if let Some(expected_cluster) = cluster_id
+            && expected_cluster != self.cluster_id
         {
             return Err(LogDirError::WrongCluster {
                 path: path.to_owned(),
                 found: self.cluster_id.clone(),
-                expected: expected.to_owned(),
+                expected: expected_cluster.to_owned(),
             });
         }
         if node_id != self.node_id {
@@ -180,44 +183,45 @@ impl Identity {
     }
 }
 
-pub(super) fn unwritable(path: &Path, source: io::Error) -> LogDirError {
+pub(super) fn unwritable_error(path: &Path, source: io::Error) -> LogDirError {
     LogDirError::Unwritable { path: path.to_owned(), source }
 }
 
 /// Creates a directory with its missing parents, and makes them durable.
 fn create_durably(disk: &dyn Disk, path: &Path) -> io::Result<()> {
-    let missing: Vec<&Path> = path
+    let missing_dirs: Vec<&Path> = path
         .ancestors()
         .take_while(|dir| !dir.as_os_str().is_empty() && !disk.exists(dir))
         .collect();
     disk.create_dir_all(path)?;
-    for parent in missing.iter().rev().filter_map(|dir| dir.parent()) {
+    for parent in missing_dirs.iter().rev().filter_map(|dir| dir.parent()) {
         let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
         disk.sync_dir(parent)?;
     }
     Ok(())
 }
 
-/// Returns `Some` if the directory is ours, and `None` if it may be initialized.
-fn check_ours(disk: &dyn Disk, path: &Path) -> Result<Option<()>, LogDirError> {
+/// Returns true if `path` is a log directory of Walser, and false if it is missing or empty and may be initialized. Fails if it belongs to a Kafka broker or holds other files.
+fn is_initialized_dir(disk: &dyn Disk, path: &Path) -> Result<bool, LogDirError> {
     if !disk.exists(path) {
-        return Ok(None);
+        return Ok(false);
     }
 
-    let meta = path.join(META);
-    if disk.exists(&meta) {
-        let bytes =
-            disk.read(&meta, META_MAX).map_err(|error| LogError::io(&meta, "read", error))?;
+    let meta_path = path.join(META);
+    if disk.exists(&meta_path) {
+        let bytes = disk
+            .read(&meta_path, META_BYTES_MAX)
+            .map_err(|error| LogError::io(&meta_path, "read", error))?;
         let text = String::from_utf8_lossy(&bytes);
-        if text.lines().any(|line| line.trim() == OUR_LINE) {
-            return Ok(Some(()));
+        if text.lines().any(|line| line.trim() == WALSER_VERSION_LINE) {
+            return Ok(true);
         }
         return Err(LogDirError::ForeignKafka { path: path.to_owned() });
     }
 
-    let entries = disk.read_dir(path).map_err(|source| unwritable(path, source))?;
+    let entries = disk.read_dir(path).map_err(|source| unwritable_error(path, source))?;
     // Files left by an interrupted first start of ours or by `rm *`, and files that file systems create.
-    let harmless = [
+    let harmless_names = [
         LOCK,
         REPLACES_LOST,
         names::BALLAST,
@@ -227,21 +231,22 @@ fn check_ours(disk: &dyn Disk, path: &Path) -> Result<Option<()>, LogDirError> {
         "lost+found",
     ];
 
-    let found: Vec<String> = entries
+    let foreign_names: Vec<String> = entries
         .into_iter()
         .map(|entry| entry.name)
-        .filter(|name| !harmless.contains(&name.as_str()))
+        .filter(|name| !harmless_names.contains(&name.as_str()))
         .take(3)
         .collect();
-    if found.is_empty() {
-        return Ok(None);
+    if foreign_names.is_empty() {
+        return Ok(false);
     }
-    Err(LogDirError::Foreign { path: path.to_owned(), found })
+    Err(LogDirError::Foreign { path: path.to_owned(), found: foreign_names })
 }
 
-fn identity_text(identity: &Identity) -> String {
+/// The content of a log directory's `meta.properties`: Kafka's version 1, with one more line that marks it as Walser's.
+fn format_meta_properties(identity: &Identity) -> String {
     format!(
-        "version=1\ncluster.id={}\nnode.id={}\ndirectory.id={}\n{OUR_LINE}\n",
+        "version=1\ncluster.id={}\nnode.id={}\ndirectory.id={}\n{WALSER_VERSION_LINE}\n",
         identity.cluster_id,
         identity.node_id,
         names::id_text(identity.directory_id)
@@ -250,22 +255,25 @@ fn identity_text(identity: &Identity) -> String {
 
 /// Reads the ids of the cluster, the node and the directory from the [`META`] file of the log directory `path`.
 fn read_identity(disk: &dyn Disk, path: &Path) -> Result<Identity, LogDirError> {
-    let meta = path.join(META);
-    let bytes = disk.read(&meta, META_MAX).map_err(|error| LogError::io(&meta, "read", error))?;
+    let meta_path = path.join(META);
+    let bytes = disk
+        .read(&meta_path, META_BYTES_MAX)
+        .map_err(|error| LogError::io(&meta_path, "read", error))?;
     let text = String::from_utf8_lossy(&bytes).into_owned();
-    let value = |key: &str| {
+    let property = |key: &str| {
         let line = text.lines().find_map(|line| line.trim().strip_prefix(key)?.strip_prefix('='));
         line.map(str::trim).ok_or_else(|| LogDirError::Damaged {
-            path: meta.clone(),
+            path: meta_path.clone(),
             what: format!("{key} is missing"),
         })
     };
 
-    let malformed = |what: &str| LogDirError::Damaged { path: meta.clone(), what: what.to_owned() };
+    let malformed =
+        |what: &str| LogDirError::Damaged { path: meta_path.clone(), what: what.to_owned() };
     Ok(Identity {
-        cluster_id: value("cluster.id")?.to_owned(),
-        node_id: value("node.id")?.parse().map_err(|_| malformed("node.id is not a number"))?,
-        directory_id: names::parse_id(value("directory.id")?)
+        cluster_id: property("cluster.id")?.to_owned(),
+        node_id: property("node.id")?.parse().map_err(|_| malformed("node.id is not a number"))?,
+        directory_id: names::parse_id(property("directory.id")?)
             .ok_or_else(|| malformed("directory.id is not a valid id"))?,
     })
 }

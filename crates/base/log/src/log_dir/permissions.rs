@@ -13,7 +13,7 @@ use crate::{journal, names};
 /// Makes the directories with records private. `entries` lists the log directory `path`.
 ///
 /// Only logs the first failure, because the node can still serve those records.
-pub(super) fn restrict(disk: &dyn Disk, path: &Path, entries: &[DirEntry]) {
+pub(super) fn make_record_dirs_private(disk: &dyn Disk, path: &Path, entries: &[DirEntry]) {
     let mut first_failure = None;
     for entry in entries.iter().filter(|entry| holds_records(entry)) {
         let dir = path.join(&entry.name);

@@ -10,97 +10,105 @@ use env::disk::OpenMode;
 use env::{Disk, File};
 use records::Offset;
 
-use crate::catalogue::{Catalogue, Marks};
+use crate::catalogue::{Catalogue, CheckpointOffsets};
 use crate::error::LogError;
-use crate::examine::{ExamineError, SegmentToCheck, examine};
+use crate::examine::{ExamineError, SegmentToCheck, find_damaged_parts};
 use crate::names;
-use crate::partition_metadata::parse_metadata;
+use crate::partition_metadata::parse_topic_id;
 use crate::walk::HeaderWalk;
 
 /// Largest `partition.metadata` that is read.
-const METADATA_MAX: u64 = 1024;
+const METADATA_BYTES_MAX: u64 = 1024;
 
-/// Reads the marks of every partition from its directory and merges them into `catalogue`, which has what the journal's replay found.
-/// Then syncs the file system, because those records now count as durable.
-pub(super) fn rebuild(
+/// Rebuilds a lost catalogue, the file with every partition's state. Derives each partition's log start, recovery point and durable end from its segments, and merges them into `catalogue`, which has what the replay of the journal found. Then syncs the file system, because those records now count as durable.
+pub(super) fn rebuild_catalogue(
     disk: &dyn Disk,
     path: &Path,
     catalogue: &mut Catalogue,
 ) -> Result<(), LogError> {
-    let mut partitions = 0_usize;
+    let mut partition_count = 0_usize;
     for entry in disk.read_dir(path).map_err(|error| LogError::io(path, "list", error))? {
         if !entry.is_dir {
             continue;
         }
         let Some((topic, partition)) = names::parse_partition_dir(&entry.name) else { continue };
         let dir = path.join(&entry.name);
-        let metadata = dir.join(names::PARTITION_METADATA);
-        if !disk.exists(&metadata) {
+        let metadata_path = dir.join(names::PARTITION_METADATA);
+        if !disk.exists(&metadata_path) {
             continue;
         }
 
-        let bytes = disk.read(&metadata, METADATA_MAX);
-        let bytes = bytes.map_err(|error| LogError::io(&metadata, "read", error))?;
-        let Some((topic_id, found)) = parse_metadata(&bytes).zip(marks_of(disk, &dir)?) else {
+        let bytes = disk.read(&metadata_path, METADATA_BYTES_MAX);
+        let bytes = bytes.map_err(|error| LogError::io(&metadata_path, "read", error))?;
+        let Some((topic_id, file_offsets)) =
+            parse_topic_id(&bytes).zip(offsets_from_files(disk, &dir)?)
+        else {
             continue;
         };
 
-        let marks = &mut catalogue.entry((topic_id, partition), topic).marks;
-        *marks = marks.highest(found);
-        partitions += 1;
+        let offsets = &mut catalogue.entry((topic_id, partition), topic).marks;
+        *offsets = offsets.highest(file_offsets);
+        partition_count += 1;
     }
 
-    if partitions > 0 {
+    if partition_count > 0 {
         disk.sync_all(path).map_err(|error| LogError::io(path, "sync", error))?;
         tracing::warn!(
-            dir = %path.display(), partitions,
+            dir = %path.display(), partitions = partition_count,
             "the catalogue is missing and was rebuilt; each partition is checked when it is opened"
         );
     }
     Ok(())
 }
 
-/// The marks that the files of a partition show. `None` if it has no segment.
-fn marks_of(disk: &dyn Disk, dir: &Path) -> Result<Option<Marks>, LogError> {
+/// Derives a partition's checkpoint offsets from its files alone. Every valid batch counts as durable, and the recovery point is the first segment, so that recovery checks all batches. `None` if it has no segment.
+fn offsets_from_files(disk: &dyn Disk, dir: &Path) -> Result<Option<CheckpointOffsets>, LogError> {
     let entries = disk.read_dir(dir).map_err(|error| LogError::io(dir, "list", error))?;
-    let bases = || names::offsets_of(&entries, names::LOG);
-    let Some((first, last)) = bases().min().zip(bases().max()) else { return Ok(None) };
-    let path = dir.join(names::segment_file(last, names::LOG));
+    let base_offsets = || names::file_offsets(&entries, names::LOG);
+    let Some((first_base, last_base)) = base_offsets().min().zip(base_offsets().max()) else {
+        return Ok(None);
+    };
+    let path = dir.join(names::segment_file(last_base, names::LOG));
     let file =
         disk.open(&path, OpenMode::Read).map_err(|error| LogError::io(&path, "open", error))?;
-    let durable_end = end_of(&*file, &path, last)?;
-    let log_start = names::offsets_of(&entries, names::START).fold(first, Offset::max);
-    Ok(Some(Marks { log_start: log_start.min(durable_end), recovery_point: first, durable_end }))
+    let durable_end = find_valid_end(&*file, &path, last_base)?;
+    let log_start = names::file_offsets(&entries, names::START).fold(first_base, Offset::max);
+    Ok(Some(CheckpointOffsets {
+        log_start: log_start.min(durable_end),
+        recovery_point: first_base,
+        durable_end,
+    }))
 }
 
-/// The offset after the last valid batch of a segment.
-fn end_of(file: &dyn File, path: &Path, base: Offset) -> Result<Offset, LogError> {
-    let failed = |error| LogError::io(path, "read", error);
-    let size = u32::try_from(file.len().map_err(failed)?).unwrap_or(u32::MAX);
-    let end = Offset::MAX;
+/// The offset after the last valid batch of a segment. Verifies the whole file, and looks past damage in its middle.
+fn find_valid_end(file: &dyn File, path: &Path, base_offset: Offset) -> Result<Offset, LogError> {
+    let to_error = |error| LogError::io(path, "read", error);
+    let size = u32::try_from(file.len().map_err(to_error)?).unwrap_or(u32::MAX);
+    let end_offset = Offset::MAX;
     let contiguous_from = Offset::MAX;
     let to_check = SegmentToCheck {
         file,
-        base,
+        base: base_offset,
         size,
-        end,
+        end: end_offset,
         is_exact: false,
         contiguous_from,
         epoch_of: &|_| None,
     };
-    let flaws = match examine(&to_check, &mut |_| true) {
-        Ok(flaws) => flaws,
-        Err(ExamineError::Io(error)) => return Err(failed(error)),
+    let damaged_parts = match find_damaged_parts(&to_check, &mut |_| true) {
+        Ok(damaged_parts) => damaged_parts,
+        Err(ExamineError::Io(error)) => return Err(to_error(error)),
+        // Cannot happen, because the callback never stops the check.
         Err(ExamineError::Stopped) => return Err(LogError::Closed),
     };
-    let (from, mut end) = match flaws.last() {
-        Some(torn) if torn.end_position >= size => return Ok(torn.first),
-        Some(flaw) => (flaw.end_position, flaw.end),
-        None => (0, base),
+    let (start_position, mut end_offset) = match damaged_parts.last() {
+        Some(torn_tail) if torn_tail.end_position >= size => return Ok(torn_tail.first),
+        Some(damaged_part) => (damaged_part.end_position, damaged_part.end),
+        None => (0, base_offset),
     };
-    let mut walk = HeaderWalk::new(file, from, size);
-    while let Some((_, header)) = walk.next().map_err(|error| error.in_file(path, end))? {
-        end = header.next_offset();
+    let mut walk = HeaderWalk::new(file, start_position, size);
+    while let Some((_, header)) = walk.next().map_err(|error| error.in_file(path, end_offset))? {
+        end_offset = header.next_offset();
     }
-    Ok(end)
+    Ok(end_offset)
 }

@@ -9,50 +9,55 @@ use uuid::Uuid;
 
 use super::LogDir;
 use super::delete::Disposal;
-use crate::catalogue::Key;
+use crate::catalogue::TopicIdPartition;
 use crate::error::LogError;
 use crate::names;
 
 impl LogDir {
-    /// Like [`LogDir::delete_all`] for one partition, but its files stay until
-    /// [`LogDir::delete_replaced`] lets them go.
+    /// Takes a partition out of the log directory, so that the replica can be copied anew from its leader. The old files stay under another name until [`LogDir::delete_replaced`] lets them go.
+    #[deprecated = "RN:pub:8392460:replace:replace_partition"]
     pub fn replace(&self, topic: &str, topic_id: Uuid, partition: i32) -> Result<(), LogError> {
         if let Some(log) = self.log(topic_id, partition) {
-            // The journal is about to forget the records that only it has made durable. If the sync
-            // fails, the older records are still worth keeping.
+            // The write-ahead journal is about to void the records that only it has made durable. If the sync fails, the older records are still worth keeping.
             let _ = log.sync();
         }
-        self.remove_all(topic, topic_id, &[partition], Disposal::KeepUntilReplaced)
+        self.remove_partitions(topic, topic_id, &[partition], Disposal::KeepUntilReplaced)
     }
 
-    /// Renames the directory of a partition that is replaced. Returns its new path.
-    pub(super) fn rename_as_replaced(&self, dir: &Path, key: Key) -> Result<PathBuf, LogError> {
+    /// Renames the directory of a replica that is about to be copied anew, and returns the new path. The name has the topic id and partition, so that the next start knows what it belongs to.
+    pub(super) fn rename_as_replaced(
+        &self,
+        dir: &Path,
+        key: TopicIdPartition,
+    ) -> Result<PathBuf, LogError> {
         let name = dir.file_name().unwrap_or_default().to_string_lossy();
         let random = names::id_text(Uuid::from_bytes(self.env.random.id()));
-        let unique = format!("{}.{}.{random}", names::id_text(key.0), key.1);
-        let moved = self.path.join(names::moved_dir(&name, &unique, names::REPLACED_DIR));
-        self.env.disk.rename(dir, &moved).map_err(|error| LogError::io(dir, "rename", error))?;
+        let (topic_id, partition) = key;
+        let unique = format!("{}.{partition}.{random}", names::id_text(topic_id));
+        let new_dir = self.path.join(names::moved_dir(&name, &unique, names::REPLACED_DIR));
+        self.env.disk.rename(dir, &new_dir).map_err(|error| LogError::io(dir, "rename", error))?;
 
         tracing::warn!(
-            dir = %moved.display(),
+            dir = %new_dir.display(),
             "the old files of this replica stay until its new copy is in sync; delete them only if \
              the disk cannot hold both"
         );
-        Ok(moved)
+        Ok(new_dir)
     }
 
-    /// Deletes the old files of the partitions that `is_needless` names by topic id and number.
-    /// Returns whether there were any. [`LogDir::remove_deleted`] has to follow.
-    pub fn delete_replaced(&self, is_needless: impl Fn(Uuid, i32) -> bool) -> bool {
+    /// Queues for removal the old files of replicas that were copied anew, if `is_obsolete` returns true for their topic id and partition. Returns whether there were any. [`LogDir::remove_deleted`] has to follow.
+    pub fn delete_replaced(&self, is_obsolete: impl Fn(Uuid, i32) -> bool) -> bool {
         let mut replaced = self.deleted.replaced.lock();
-        let before = replaced.len();
-        for (_, dir) in replaced.extract_if(.., |(key, _)| is_needless(key.0, key.1)) {
-            // An operator may have needed the space.
+        let count_before = replaced.len();
+        for (_, dir) in
+            replaced.extract_if(.., |((topic_id, index), _)| is_obsolete(*topic_id, *index))
+        {
+            // An operator may already have deleted it to free space.
             if self.env.disk.exists(&dir) {
                 self.deleted.add(dir);
             }
         }
-        replaced.len() < before
+        replaced.len() < count_before
     }
 }
 

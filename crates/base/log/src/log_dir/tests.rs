@@ -303,7 +303,7 @@ fn the_directory_of_an_interrupted_deletion_is_reported() {
         let id = Uuid::from_u128(9);
         append(&sim, &dir.open_log("gone", 0, id, LogConfig::default()).unwrap());
         append(&sim, &dir.open_log("kept", 0, Uuid::from_u128(7), LogConfig::default()).unwrap());
-        dir.commit().unwrap();
+        dir.commit_journal().unwrap();
         sim.disk.stop_at(changes);
 
         let done = dir.delete_all("gone", id, &[0]).is_ok();
@@ -468,10 +468,10 @@ fn a_failed_write_behind_fences_the_log_directory() {
     let dir = open(&sim).unwrap();
     let log = dir.open_log("t", 0, Uuid::from_u128(1), LogConfig::default()).unwrap();
     append(&sim, &log);
-    dir.write_behind().unwrap();
+    dir.flush_page_cache().unwrap();
     append(&sim, &log);
     sim.disk.fail_sync(1);
-    dir.write_behind().unwrap_err();
+    dir.flush_page_cache().unwrap_err();
 
     // The kernel reports lost writes only once, so nothing may be acknowledged from here on.
     assert!(dir.fenced().is_some());
@@ -489,7 +489,7 @@ fn opening_a_log_in_a_fenced_directory_changes_nothing() {
         append(&sim, &log(&dir, partition).unwrap());
     }
 
-    dir.commit().unwrap();
+    dir.commit_journal().unwrap();
     drop(dir);
     sim.disk.crash(CrashLoss::Nothing);
     let dir = open(&sim).unwrap();
@@ -513,7 +513,7 @@ fn opening_a_log_in_a_fenced_directory_changes_nothing() {
         sim.disk.open(path, OpenMode::Create).unwrap();
     }
 
-    dir.fence.set(LogError::NotInMemory).unwrap();
+    dir.fatal_error.set(LogError::NotInMemory).unwrap();
     let before = sim.disk.changes();
     for partition in [0, 2] {
         let refused = log(&dir, partition);

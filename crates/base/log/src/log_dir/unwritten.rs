@@ -5,13 +5,13 @@
 //! released, until the records are in the segments, too. Opening one of these partitions copies the
 //! records of all of them, if there is enough space by then.
 
-use super::{LogDir, Unwritten};
-use crate::catalogue::Key;
+use super::{LogDir, UnwrittenPartitions};
+use crate::catalogue::TopicIdPartition;
 use crate::error::LogError;
 
 impl LogDir {
-    /// Makes sure that all records of the partition are in its segments.
-    pub(super) fn ensure_written(&self, key: Key) -> Result<(), LogError> {
+    /// Makes sure that all records of the partition are in its segments. If the disk was full at startup, some may still be only in the write-ahead journal. Fails if they still do not fit.
+    pub(super) fn ensure_replayed(&self, key: TopicIdPartition) -> Result<(), LogError> {
         let mut unwritten = self.unwritten.lock();
         if !unwritten.partitions.contains(&key) {
             return Ok(());
@@ -28,42 +28,41 @@ impl LogDir {
         }
     }
 
-    /// Copies as many of the records as fit. Returns true if the journal is no longer needed for
-    /// any.
-    pub(super) fn write_left(&self) -> Result<bool, LogError> {
+    /// Copies into the segments the records that a full disk kept the start from replaying, as many as fit. Returns true if the journal is no longer needed for any.
+    pub(super) fn retry_replay(&self) -> Result<bool, LogError> {
         let mut unwritten = self.unwritten.lock();
         self.copy_from_journal(&mut unwritten)?;
         Ok(unwritten.partitions.is_empty())
     }
 
     /// Forgets partitions that were deleted.
-    pub(super) fn forget_unwritten(&self, keys: &[Key]) {
+    pub(super) fn forget_unwritten(&self, keys: &[TopicIdPartition]) {
         self.unwritten.lock().partitions.retain(|key| !keys.contains(key));
     }
 
-    /// Replays the journal for the unwritten partitions, and removes from the set those that fitted. Does nothing unless the disk has
-    /// more free space than after the last failed attempt.
-    fn copy_from_journal(&self, unwritten: &mut Unwritten) -> Result<(), LogError> {
-        let available =
+    /// Replays the write-ahead journal for the partitions whose records did not fit on the disk at startup, and removes from the set those that fit now. Does nothing unless the disk has more free space than after the last failed attempt.
+    fn copy_from_journal(&self, unwritten: &mut UnwrittenPartitions) -> Result<(), LogError> {
+        let free_bytes =
             || self.env.disk.space(&self.path).map_or(u64::MAX, |space| space.available);
-        let before = unwritten.partitions.len();
-        if before == 0 || available() <= unwritten.space_before {
+        let count_before = unwritten.partitions.len();
+        if count_before == 0 || free_bytes() <= unwritten.free_bytes_at_failure {
             return Ok(());
         }
 
-        self.check_fence()?;
+        self.ensure_not_fenced()?;
         let catalogue = self.logs.lock().catalogue.clone();
-        let left = self.journal.write_left(&self.path, catalogue, &unwritten.partitions);
-        unwritten.partitions = match left {
-            Err(error) if error.is_passing() => return Err(error),
-            left => self.journal.fencing(left)?,
+        let result = self.journal.replay_unwritten(&self.path, catalogue, &unwritten.partitions);
+        unwritten.partitions = match result {
+            Err(error) if error.is_transient() => return Err(error),
+            result => self.journal.fence_dir_on_error(result)?,
         };
-        unwritten.space_before = if unwritten.partitions.is_empty() { 0 } else { available() };
+        unwritten.free_bytes_at_failure =
+            if unwritten.partitions.is_empty() { 0 } else { free_bytes() };
 
-        if unwritten.partitions.len() < before {
+        if unwritten.partitions.len() < count_before {
             tracing::info!(
                 dir = %self.path.display(), left = unwritten.partitions.len(),
-                written = before - unwritten.partitions.len(),
+                written = count_before - unwritten.partitions.len(),
                 "copied records from the journal to their segments, now that there is disk space"
             );
         }

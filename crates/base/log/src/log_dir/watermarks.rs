@@ -11,7 +11,7 @@ use records::Offset;
 use records::crc::crc32c;
 use uuid::Uuid;
 
-pub(super) const FILE: &str = "high-watermarks";
+pub(super) const WATERMARKS_FILE: &str = "high-watermarks";
 
 /// "WH" and the version of the format.
 const MAGIC: [u8; 4] = *b"WH\0\x01";
@@ -19,23 +19,25 @@ const MAGIC: [u8; 4] = *b"WH\0\x01";
 /// Topic id, partition and offset.
 const ENTRY_BYTES: usize = 16 + 4 + 8;
 
-/// Room for millions of partitions.
+/// Enough for millions of partitions.
 const FILE_BYTES_MAX: u64 = 256 << 20;
 
 /// The content of the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[deprecated = "RN:pub:7762239:Watermarks:HighWatermarks"]
 pub struct Watermarks {
     /// The broker epoch of the process that wrote them; `None` if there is no file.
+    #[deprecated = "RN:pub:9255215:run:broker_epoch"]
     pub run: Option<i64>,
     /// The offsets by topic id and partition.
     pub offsets: BTreeMap<(Uuid, i32), Offset>,
 }
 
 impl Watermarks {
-    /// Reads the file of a log directory, which need not be open.
+    /// Reads the saved high watermarks of a log directory, which need not be open. A missing or damaged file counts as empty, because the leaders tell the high watermarks again.
     #[must_use]
     pub fn read(disk: &dyn Disk, dir: &Path) -> Watermarks {
-        let path = dir.join(FILE);
+        let path = dir.join(WATERMARKS_FILE);
         if !disk.exists(&path) {
             return Watermarks::default();
         }
@@ -45,12 +47,12 @@ impl Watermarks {
         })
     }
 
-    /// The bytes of the file.
+    /// Encodes the `high-watermarks` file: a magic number, the broker epoch or -1, the offset of each partition, and a checksum.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = [&MAGIC[..], &self.run.unwrap_or(-1).to_be_bytes()].concat();
-        for ((topic, partition), offset) in &self.offsets {
-            bytes.extend(topic.as_bytes());
+        for ((topic_id, partition), offset) in &self.offsets {
+            bytes.extend(topic_id.as_bytes());
             bytes.extend(partition.to_be_bytes());
             bytes.extend(offset.0.to_be_bytes());
         }
@@ -58,25 +60,30 @@ impl Watermarks {
         bytes
     }
 
-    /// Reads what [`Watermarks::encode`] wrote. `None` if the file is damaged.
+    /// Decodes the `high-watermarks` file. `None` if it is damaged.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Watermarks> {
-        let (covered, crc) = bytes.split_last_chunk()?;
-        let (run, entries) = covered.strip_prefix(&MAGIC)?.split_first_chunk()?;
+        let (checksummed_bytes, crc) = bytes.split_last_chunk()?;
+        let (broker_epoch, entries) =
+            checksummed_bytes.strip_prefix(&MAGIC)?.split_first_chunk()?;
         let (entries, rest) = entries.as_chunks::<ENTRY_BYTES>();
-        if crc32c(covered).to_be_bytes() != *crc || !rest.is_empty() {
+        if crc32c(checksummed_bytes).to_be_bytes() != *crc || !rest.is_empty() {
             return None;
         }
 
         let entry = |entry: &[u8; ENTRY_BYTES]| {
-            let (topic, rest) = entry.split_first_chunk()?;
+            let (topic_id, rest) = entry.split_first_chunk()?;
             let (partition, offset) = rest.split_first_chunk()?;
             let offset = Offset(i64::from_be_bytes(*offset.first_chunk()?));
-            Some(((Uuid::from_bytes(*topic), i32::from_be_bytes(*partition)), offset))
+            Some(((Uuid::from_bytes(*topic_id), i32::from_be_bytes(*partition)), offset))
         };
-        // `run` is the broker epoch of the process that wrote the file. A negative number stands for none.
-        let run = Some(i64::from_be_bytes(*run)).filter(|run| *run >= 0);
-        Some(Watermarks { run, offsets: entries.iter().map(entry).collect::<Option<_>>()? })
+        // A negative number stands for none.
+        let broker_epoch =
+            Some(i64::from_be_bytes(*broker_epoch)).filter(|broker_epoch| *broker_epoch >= 0);
+        Some(Watermarks {
+            run: broker_epoch,
+            offsets: entries.iter().map(entry).collect::<Option<_>>()?,
+        })
     }
 }
 

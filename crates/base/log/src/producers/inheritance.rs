@@ -8,7 +8,7 @@
 use bytes::Bytes;
 use records::{Batch, BatchBuilder, Codec, Offset, Timestamp};
 
-use super::{Producer, Producers};
+use super::{ProducerState, Producers};
 use crate::error::LogError;
 use crate::log::Log;
 use crate::{files, names};
@@ -17,44 +17,43 @@ use crate::{files, names};
 const PRODUCERS_MAX: usize = 2 * super::KEYS_REMEMBERED;
 
 impl Log {
-    /// Encodes the state of the producers with remembered batches below `start` as one record batch, for a follower's
-    /// [`Log::inherit_producers`]. `None` if there are none.
+    /// Encodes the state of the producers with remembered batches below the offset `start` as one record batch, for a follower's [`Log::inherit_producers`]. A follower that begins there never sees those batches, and as a later leader would not recognize their retries. `None` if there are none.
     #[must_use]
+    #[deprecated = "RN:pub:9736828:producers_below:encode_producers_below"]
     pub fn producers_below(&self, start: Offset) -> Option<Bytes> {
-        let mut producers = self.writer.lock().producers.below(start);
+        let mut producers = self.writer.lock().producers.copy_below(start);
         if producers.is_empty() {
             return None;
         }
-        // Pass on the era at `start`, not the current one. The follower has to notice the change of era at the end of a mirror when it
-        // copies the records after it.
+        // The era rises when a mirror of another cluster is promoted, which invalidates producer ids. Pass on the era at `start`, not the current one, so that the follower notices that change when it copies the records after it.
         if let Some(epoch) = self.epoch_of(start) {
             producers.era = epoch.era();
         }
 
-        let mut batch = BatchBuilder::new(Codec::None).base_offset(start - 1);
-        batch.push(Timestamp(0), None, Some(&producers.encode()), &[]).build().ok()
+        let mut builder = BatchBuilder::new(Codec::None).base_offset(start - 1);
+        builder.push(Timestamp(0), None, Some(&producers.encode()), &[]).build().ok()
     }
 
-    /// Stores the result of a leader's [`Log::producers_below`] in a log without records and producers. Ignores any other batches.
+    /// Adopts the producer state that the leader sent for the records before the log start ([`Log::producers_below`]), and saves it as a snapshot. Does nothing unless the log has neither records nor producers, and `batches` hold such a state.
     pub fn inherit_producers(&self, batches: &[u8]) -> Result<(), LogError> {
         let mut writer = self.writer.lock();
-        self.check_open()?;
+        self.ensure_writable()?;
 
-        let start = self.log_start();
-        let is_blank = start == self.log_end() && writer.producers.is_empty();
-        if !is_blank {
+        let log_start = self.log_start();
+        let is_empty = log_start == self.log_end() && writer.producers.is_empty();
+        if !is_empty {
             return Ok(());
         }
-        let Some(snapshot) = snapshot_in(batches, start) else {
+        let Some(snapshot) = snapshot_in(batches, log_start) else {
             return Ok(());
         };
         let Ok(mut producers) = Producers::decode(snapshot, self.env.clock.wall_ms()) else {
             return Ok(());
         };
-        producers.void_verifications();
+        producers.invalidate_verifications();
         writer.producers = producers;
 
-        let path = self.dir.join(names::segment_file(start, names::SNAPSHOT));
+        let path = self.dir.join(names::segment_file(log_start, names::SNAPSHOT));
         files::replace(&*self.env.disk, &path, snapshot)
     }
 }
@@ -66,21 +65,21 @@ fn snapshot_in(batches: &[u8], start: Offset) -> Option<&[u8]> {
 }
 
 impl Producers {
-    /// Copies the state of the newest producers, limited to their batches below `start`. Leaves out transactions, because the follower
-    /// learns of those from the records that it copies.
-    fn below(&self, start: Offset) -> Producers {
-        let mut kept = Vec::new();
-        for (id, producer) in &self.table {
+    /// Copies the state of the newest producers, limited to their batches below the offset `start`, for a follower whose log begins there. Leaves out transactions, because the follower learns of those from the records that it copies.
+    fn copy_below(&self, start: Offset) -> Producers {
+        let mut retained = Vec::new();
+        for (id, producer) in &self.by_id {
             if producer.batches.front().is_some_and(|batch| batch.last_offset < start) {
-                let mut earlier =
-                    Producer { coordinator_epoch: None, txn_start: None, ..producer.clone() };
-                earlier.batches.retain(|batch| batch.last_offset < start);
-                kept.push((*id, earlier));
+                let mut trimmed =
+                    ProducerState { coordinator_epoch: None, txn_start: None, ..producer.clone() };
+                trimmed.batches.retain(|batch| batch.last_offset < start);
+                retained.push((*id, trimmed));
             }
         }
 
-        kept.sort_by_key(|(_, producer)| producer.batches.back().map(|batch| batch.last_offset));
-        let table = kept.into_iter().rev().take(PRODUCERS_MAX).collect();
-        Producers { table, era: self.era, ..Producers::default() }
+        retained
+            .sort_by_key(|(_, producer)| producer.batches.back().map(|batch| batch.last_offset));
+        let by_id = retained.into_iter().rev().take(PRODUCERS_MAX).collect();
+        Producers { by_id, era: self.era, ..Producers::default() }
     }
 }

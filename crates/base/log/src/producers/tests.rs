@@ -19,14 +19,18 @@ fn duplicates_of_the_last_five_batches_are_recognized() {
     let mut producers = Producers::default();
     for n in 0..7_i32 {
         let header = header(1, 0, n * 2, 2, i64::from(n) * 2);
-        assert_eq!(producers.admit(&header, Origin::Client).unwrap(), Admission::New, "batch {n}");
-        producers.enter(&header, None, 0);
+        assert_eq!(
+            producers.check_batch(&header, Origin::Client).unwrap(),
+            SequenceCheck::New,
+            "batch {n}"
+        );
+        producers.apply_batch(&header, None, 0);
     }
 
     for n in 2..7_i32 {
         let again = header(1, 0, n * 2, 2, 0);
-        match producers.admit(&again, Origin::Client).unwrap() {
-            Admission::Duplicate(batch) => {
+        match producers.check_batch(&again, Origin::Client).unwrap() {
+            SequenceCheck::Duplicate(batch) => {
                 assert_eq!(batch.first_offset(), Offset(i64::from(n) * 2), "batch {n}");
             }
             other => panic!("batch {n} was not recognized as a duplicate: {other:?}"),
@@ -34,7 +38,8 @@ fn duplicates_of_the_last_five_batches_are_recognized() {
     }
 
     for sequence in [2, 16, 13] {
-        let error = producers.admit(&header(1, 0, sequence, 2, 0), Origin::Client).unwrap_err();
+        let error =
+            producers.check_batch(&header(1, 0, sequence, 2, 0), Origin::Client).unwrap_err();
         assert!(
             matches!(error, AppendError::OutOfOrderSequence { expected: 14, .. }),
             "sequence {sequence}: {error}"
@@ -46,13 +51,19 @@ fn duplicates_of_the_last_five_batches_are_recognized() {
 fn a_new_epoch_fences_the_old_one_and_restarts_the_sequence() {
     let mut producers = Producers::default();
     // The producer is unknown, so any sequence number is accepted.
-    assert_eq!(producers.admit(&header(1, 3, 77, 1, 0), Origin::Client).unwrap(), Admission::New);
-    producers.enter(&header(1, 3, 77, 1, 0), None, 0);
-    let fenced = producers.admit(&header(1, 2, 78, 1, 0), Origin::Client).unwrap_err();
+    assert_eq!(
+        producers.check_batch(&header(1, 3, 77, 1, 0), Origin::Client).unwrap(),
+        SequenceCheck::New
+    );
+    producers.apply_batch(&header(1, 3, 77, 1, 0), None, 0);
+    let fenced = producers.check_batch(&header(1, 2, 78, 1, 0), Origin::Client).unwrap_err();
     assert!(matches!(fenced, AppendError::ProducerFenced { current: ProducerEpoch(3), .. }));
-    let gap = producers.admit(&header(1, 4, 5, 1, 0), Origin::Client).unwrap_err();
+    let gap = producers.check_batch(&header(1, 4, 5, 1, 0), Origin::Client).unwrap_err();
     assert!(matches!(gap, AppendError::OutOfOrderSequence { expected: 0, .. }));
-    assert_eq!(producers.admit(&header(1, 4, 0, 1, 0), Origin::Client).unwrap(), Admission::New);
+    assert_eq!(
+        producers.check_batch(&header(1, 4, 0, 1, 0), Origin::Client).unwrap(),
+        SequenceCheck::New
+    );
 }
 
 #[test]
@@ -60,16 +71,19 @@ fn sequence_numbers_wrap_around() {
     let mut producers = Producers::default();
     let last = header(1, 0, i32::MAX - 1, 3, 0);
     assert_eq!(last.last_sequence(), 0);
-    producers.enter(&last, None, 0);
-    assert_eq!(producers.admit(&header(1, 0, 1, 1, 0), Origin::Client).unwrap(), Admission::New);
+    producers.apply_batch(&last, None, 0);
+    assert_eq!(
+        producers.check_batch(&header(1, 0, 1, 1, 0), Origin::Client).unwrap(),
+        SequenceCheck::New
+    );
     assert_eq!(producers.batches_of(ProducerId(1)).next().unwrap().first_offset(), Offset(0));
 }
 
 #[test]
 fn silent_producers_expire() {
     let mut producers = Producers::default();
-    producers.enter(&header(1, 0, 0, 1, 0), None, 1_000);
-    producers.enter(&header(2, 0, 0, 1, 1), None, 5_000);
+    producers.apply_batch(&header(1, 0, 0, 1, 0), None, 1_000);
+    producers.apply_batch(&header(2, 0, 0, 1, 1), None, 5_000);
     producers.expire(6_000, 5_000);
     let left: Vec<_> = producers.entries().iter().map(|entry| entry.producer_id.0).collect();
     assert_eq!(left, [2]);
@@ -79,10 +93,10 @@ fn silent_producers_expire() {
 fn snapshots_round_trip_and_damaged_ones_are_refused() {
     let mut producers = Producers::default();
     for n in 0..7_i32 {
-        producers.enter(&header(9, 1, n * 3, 3, i64::from(n) * 3), None, 50);
+        producers.apply_batch(&header(9, 1, n * 3, 3, i64::from(n) * 3), None, 50);
     }
 
-    producers.enter(&header(10, 0, 0, 1, 21), None, 50);
+    producers.apply_batch(&header(10, 0, 0, 1, 21), None, 50);
     let file = producers.encode();
     assert_eq!(Producers::decode(&file, 50), Ok(producers));
 
@@ -100,7 +114,7 @@ fn snapshots_round_trip_and_damaged_ones_are_refused() {
 fn earlier_batches_need_a_last_one_and_valid_sequences() {
     let mut producers = Producers::default();
     for n in 0..2 {
-        producers.enter(&header(9, 1, n, 1, i64::from(n)), None, 50);
+        producers.apply_batch(&header(9, 1, n, 1, i64::from(n)), None, 50);
     }
 
     let file = producers.encode();
@@ -126,16 +140,17 @@ fn the_newest_idempotency_keys_are_remembered_also_after_a_snapshot() {
     let id = |n: i64| ProducerId::of_key(n.wrapping_mul(0x1e37_79b9_7f4a_7c15).to_be_bytes()).0;
     let mut producers = Producers::default();
     let count = i64::try_from(KEYS_REMEMBERED).unwrap();
-    producers.enter(&header(7, 0, 0, 1, 0), None, 0);
+    producers.apply_batch(&header(7, 0, 0, 1, 0), None, 0);
     for n in 1..=count + 2 {
-        producers.enter(&header(id(n), 0, 9, 1, n), None, 0);
+        producers.apply_batch(&header(id(n), 0, 9, 1, n), None, 0);
         if n == count {
             producers = Producers::decode(&producers.encode(), 0).unwrap();
         }
     }
 
     let is_new = |id, sequence| {
-        producers.admit(&header(id, 0, sequence, 1, 0), Origin::Client).unwrap() == Admission::New
+        producers.check_batch(&header(id, 0, sequence, 1, 0), Origin::Client).unwrap()
+            == SequenceCheck::New
     };
     assert_eq!([is_new(7, 0), is_new(id(2), 9), is_new(id(3), 9)], [false, true, false]);
 }
@@ -144,8 +159,9 @@ fn the_newest_idempotency_keys_are_remembered_also_after_a_snapshot() {
 fn a_new_era_forgets_the_producers_of_another_cluster() {
     let copied = header(1, 0, 0, 1, 0);
     let mut producers = Producers::default();
-    producers.enter(&copied, None, 0);
-    let is_new = |it: &Producers| it.admit(&copied, Origin::Client).unwrap() == Admission::New;
+    producers.apply_batch(&copied, None, 0);
+    let is_new =
+        |it: &Producers| it.check_batch(&copied, Origin::Client).unwrap() == SequenceCheck::New;
     producers.enter_era(LeaderEpoch(5_000));
     assert!(!is_new(&producers), "an election alone would lose a new producer's first batch");
 
@@ -153,7 +169,7 @@ fn a_new_era_forgets_the_producers_of_another_cluster() {
     producers.enter_era(promoted);
     assert!(is_new(&producers));
 
-    producers.enter(&BatchHeader { leader_epoch: promoted, ..copied }, None, 0);
+    producers.apply_batch(&BatchHeader { leader_epoch: promoted, ..copied }, None, 0);
     let mut loaded = Producers::decode(&producers.encode(), 0).unwrap();
     loaded.enter_era(promoted);
     assert!(!is_new(&loaded), "a snapshot keeps the era, so a restart forgets nobody");

@@ -15,188 +15,198 @@ use env::File;
 use env::disk::{DirEntry, OpenMode};
 use records::Offset;
 
-use super::opening::Opening;
+use super::opening::LogRecovery;
 use super::segments::SegmentFile;
+use super::tail::ReadAttempt;
 use crate::damage::Damage;
 use crate::error::LogError;
-use crate::examine::{DamagedPart, ExamineError, SegmentToCheck, examine};
+use crate::examine::{DamagedPart, ExamineError, SegmentToCheck, find_damaged_parts};
 use crate::log::Log;
 use crate::log::damage::ScrubError;
 use crate::names;
-use crate::pace::FullSpeed;
 use crate::quarantine::Quarantine;
 use crate::segment::Segment;
+use crate::throttle::FullSpeed;
 
-impl Opening<'_> {
-    /// Loads the list of known damage. With `is_expected`, the catalogue says that there is one.
-    pub(super) fn load_quarantine(
-        &mut self,
-        names: &[DirEntry],
-        is_expected: bool,
-    ) -> Result<(), LogError> {
-        if !names.iter().any(|entry| entry.name == names::QUARANTINE) {
-            if is_expected {
-                self.check_fence()?;
+impl LogRecovery<'_> {
+    /// Loads the partition's list of damaged (quarantined) ranges. If the file is damaged itself, or is missing although the log is known to have damage, schedules a check of all records to rebuild it.
+    pub(super) fn load_quarantine(&mut self, dir_entries: &[DirEntry]) -> Result<(), LogError> {
+        if !dir_entries.iter().any(|entry| entry.name == names::QUARANTINE) {
+            if self.expects_quarantine {
+                self.ensure_not_fenced()?;
                 // Somebody has removed the file, or its last range was dropped since the catalogue was written.
                 tracing::warn!(
                     log = %self.dir.display(),
                     "the list of damaged records is gone; all records are checked again"
                 );
-                self.is_remade = true;
+                self.must_rebuild_quarantine = true;
             }
             return Ok(());
         }
-        if let Some(known) = Quarantine::read(self.env, self.dir)? {
-            self.quarantine = known;
+        if let Some(quarantine) = Quarantine::read(self.env, self.dir)? {
+            self.quarantine = quarantine;
         } else {
-            self.check_fence()?;
+            self.ensure_not_fenced()?;
             tracing::error!(
                 file = %self.dir.join(names::QUARANTINE).display(),
                 "the list of damaged records is damaged itself; all records are checked again"
             );
-            self.is_remade = true;
+            self.must_rebuild_quarantine = true;
         }
         Ok(())
     }
 
-    /// Calls [`Opening::read_segment`]. If that finds damage, locates all damaged ranges first and
-    /// then reads the segment again without them.
-    pub(super) fn check_segment(
+    /// Recovers one segment, and returns it with its open file. If its durable records are damaged, quarantines all damaged ranges and reads the segment again without them. Durable offsets that are missing at its end are quarantined too.
+    pub(super) fn recover_segment(
         &mut self,
-        found: &SegmentFile,
-        next_base: Option<Offset>,
+        segment_file: &SegmentFile,
+        next_base_offset: Option<Offset>,
     ) -> Result<(Arc<Segment>, Arc<dyn File>), LogError> {
-        let is_examined = false;
-        let read = match self.read_segment(found, next_base, is_examined) {
-            Err(LogError::Damaged { path, .. }) if path == found.path => {
-                self.examine(found, next_base, self.durable)?;
-                let is_examined = true;
-                self.read_segment(found, next_base, is_examined)?
-            }
-            read => read?,
-        };
+        let (segment, file) =
+            match self.scan_segment(segment_file, next_base_offset, ReadAttempt::First) {
+                Err(LogError::Damaged { path, .. }) if path == segment_file.path => {
+                    self.quarantine_segment_damage(
+                        segment_file,
+                        next_base_offset,
+                        self.durable_end,
+                    )?;
+                    self.scan_segment(segment_file, next_base_offset, ReadAttempt::AfterDamageScan)?
+                }
+                result => result?,
+            };
 
-        let extent = read.0.extent();
-        let end = next_base.map_or(self.durable, |next| next.min(self.durable));
-        if extent.next < end {
+        let segment_end = segment.extent();
+        let expected_end =
+            next_base_offset.map_or(self.durable_end, |next| next.min(self.durable_end));
+        if segment_end.next < expected_end {
             let what = format!(
-                "the segment ends at offset {}, but records up to {end} were durable",
-                extent.next
+                "the segment ends at offset {}, but records up to {expected_end} were durable",
+                segment_end.next
             );
-            self.add_missing(found.base, extent.size, extent.next, end, what);
-            read.0.set_holes(self.quarantine.holes(found.base));
-            read.0.skip_hole();
+            self.quarantine_missing_records(
+                segment_file.base,
+                segment_end.size,
+                segment_end.next,
+                expected_end,
+                what,
+            );
+            segment.set_holes(self.quarantine.holes(segment_file.base));
+            segment.skip_hole();
         }
-        Ok(read)
+        Ok((segment, file))
     }
 
-    /// Checks whether the first segments are missing. The log start is persisted before a segment
-    /// is deleted, so a log that begins after it has lost segments. The cause is either a crash
-    /// before anything was durable, or damage.
-    pub(super) fn check_front(
+    /// Handles segments that are missing at the start of the log. The log start is persisted before a segment is deleted, so a log that begins after it has lost segments. If their records were durable, the range is quarantined as damage. Otherwise a crash took them, and the later segments are discarded too.
+    pub(super) fn handle_missing_head(
         &mut self,
-        found: &mut Vec<SegmentFile>,
+        segment_files: &mut Vec<SegmentFile>,
         log_start: Offset,
     ) -> Result<(), LogError> {
-        let Some(first) = found.first().filter(|first| first.base > log_start) else {
+        let Some(first_segment) =
+            segment_files.first().filter(|first_segment| first_segment.base > log_start)
+        else {
             return Ok(());
         };
+        // Without a journal, the log start is not stored, so nothing is known to be missing. Or the loss is already quarantined.
         if self.journal.is_none() || self.quarantine.of(log_start).is_some() {
             return Ok(());
         }
 
-        if self.clean || self.durable > log_start {
-            let end = first.base;
-            self.add_missing(log_start, 0, log_start, end, "segments are missing".to_owned());
+        if self.is_clean || self.durable_end > log_start {
+            let end = first_segment.base;
+            self.quarantine_missing_records(
+                log_start,
+                0,
+                log_start,
+                end,
+                "segments are missing".to_owned(),
+            );
             return Ok(());
         }
 
-        self.cut = true;
-        for gone in std::mem::take(found) {
-            self.discard_segment(&gone)?;
+        self.has_truncated = true;
+        for segment_file in std::mem::take(segment_files) {
+            self.discard_segment(&segment_file)?;
         }
         Ok(())
     }
 
-    /// Checks a segment that does not begin where the previous one ended. A crash can cause this if
-    /// the missing records were not durable. Otherwise, it is damage.
+    /// Checks a segment that does not begin at `expected_offset`, where the previous one ended. A crash can cause this if the missing records were not durable. Otherwise it is damage, and an error.
     pub(super) fn check_gap(
         &self,
         segment: &SegmentFile,
-        expected: Offset,
+        expected_offset: Offset,
     ) -> Result<(), LogError> {
-        if expected >= self.durable {
+        if expected_offset >= self.durable_end {
             return Ok(());
         }
         Err(LogError::Damaged {
             path: segment.path.clone(),
             position: 0,
-            offset: expected,
+            offset: expected_offset,
             what: format!(
-                "the segment begins at offset {}, but the previous one ends at {expected}",
+                "the segment begins at offset {}, but the previous one ends at {expected_offset}",
                 segment.base
             ),
         })
     }
 
     /// Batches before this offset are trusted, and only their headers are read.
-    pub(super) fn trusted(&self) -> Offset {
-        if self.clean { Offset::MAX } else { self.recovery_point }
+    pub(super) fn trusted_end(&self) -> Offset {
+        if self.is_clean { Offset::MAX } else { self.recovery_point }
     }
 
     /// No durable batch extends beyond this offset.
-    pub(super) fn known_end(&self) -> Offset {
-        // A log that is opened on its own, without the marks from a log directory, may end
-        // anywhere.
-        let is_unknown = self.clean && self.durable == Offset::ZERO;
-        if is_unknown { Offset::MAX } else { self.durable }
+    pub(super) fn durable_end_bound(&self) -> Offset {
+        // A log that is opened on its own, without the stored offsets from a log directory, may end anywhere.
+        let is_unknown = self.is_clean && self.durable_end == Offset::ZERO;
+        if is_unknown { Offset::MAX } else { self.durable_end }
     }
 
-    /// Checks every batch of a segment, and quarantines the damage that begins below `kept_end`. The records before that offset
-    /// stay in the log, and so do the valid batches after a range that extends past it.
-    fn examine(
+    /// Verifies every batch of a segment during recovery, and quarantines the damage that begins below `retained_end`, so that it is skipped and not truncated. The records before that offset stay in the log, and so do the valid batches after a range that extends past it.
+    fn quarantine_segment_damage(
         &mut self,
-        found: &SegmentFile,
-        next_base: Option<Offset>,
-        kept_end: Offset,
+        segment_file: &SegmentFile,
+        next_base_offset: Option<Offset>,
+        retained_end: Offset,
     ) -> Result<(), LogError> {
-        let failed = |error| LogError::io(&found.path, "read", error);
-        let file = self.disk().open(&found.path, OpenMode::Read).map_err(failed)?;
-        // The contents after `kept_end` are unknown.
-        let exact = next_base.or(self.clean.then(|| self.known_end()));
-        let exact = exact.filter(|end| *end <= kept_end);
+        let to_error = |error| LogError::io(&segment_file.path, "read", error);
+        let file = self.disk().open(&segment_file.path, OpenMode::Read).map_err(to_error)?;
+        // The contents after `retained_end` are unknown.
+        let exact_end = next_base_offset.or(self.is_clean.then(|| self.durable_end_bound()));
+        let exact_end = exact_end.filter(|end| *end <= retained_end);
         let to_check = SegmentToCheck {
             file: &*file,
-            base: found.base,
-            size: found.size,
-            end: exact.or(next_base).unwrap_or(Offset::MAX),
-            is_exact: exact.is_some(),
-            contiguous_from: if self.clean { Offset::MAX } else { kept_end },
+            base: segment_file.base,
+            size: segment_file.size,
+            end: exact_end.or(next_base_offset).unwrap_or(Offset::MAX),
+            is_exact: exact_end.is_some(),
+            contiguous_from: if self.is_clean { Offset::MAX } else { retained_end },
             epoch_of: &|_| None,
         };
 
-        let flaws = match examine(&to_check, &mut |_| true) {
-            Ok(flaws) => flaws,
-            Err(ExamineError::Io(error)) => return Err(failed(error)),
+        let damaged_parts = match find_damaged_parts(&to_check, &mut |_| true) {
+            Ok(damaged_parts) => damaged_parts,
+            Err(ExamineError::Io(error)) => return Err(to_error(error)),
             Err(ExamineError::Stopped) => return Ok(()),
         };
 
-        for mut flaw in flaws {
-            if flaw.first >= kept_end {
+        for mut damaged_part in damaged_parts {
+            if damaged_part.first >= retained_end {
                 break;
             }
 
-            if flaw.end_position == found.size {
+            if damaged_part.end_position == segment_file.size {
                 // No valid batch follows that could tell where the damaged offsets end.
-                flaw.end = flaw.end.min(kept_end);
+                damaged_part.end = damaged_part.end.min(retained_end);
             }
-            self.add_flaw(found.base, flaw);
+            self.quarantine_part(segment_file.base, damaged_part);
         }
         Ok(())
     }
 
-    /// Examines a segment that was loaded without a check. Returns whether it has new damage, which readers now skip.
-    pub(super) fn finds_more_damage(
+    /// Verifies the segment at `path`, which recovery had loaded without a check, and quarantines its damage. Returns whether there is new damage, which readers now skip.
+    pub(super) fn quarantine_new_damage(
         &mut self,
         segments: &[Arc<Segment>],
         path: &std::path::Path,
@@ -204,74 +214,84 @@ impl Opening<'_> {
         let Some(segment) = segments.iter().find(|segment| segment.path().as_path() == path) else {
             return Ok(false);
         };
-        let extent = segment.extent();
+        let segment_end = segment.extent();
 
-        self.found.clear();
+        self.new_damage.clear();
         // The segment is loaded, so its valid batches after the durable end stay too.
-        self.examine(
-            &SegmentFile { base: segment.base, path: path.to_owned(), size: extent.size },
-            Some(extent.next),
-            self.durable.max(extent.next),
+        self.quarantine_segment_damage(
+            &SegmentFile { base: segment.base, path: path.to_owned(), size: segment_end.size },
+            Some(segment_end.next),
+            self.durable_end.max(segment_end.next),
         )?;
         segment.set_holes(self.quarantine.holes(segment.base));
-        Ok(!self.found.is_empty())
+        Ok(!self.new_damage.is_empty())
     }
 
-    /// Adds a range for records that are missing from the files.
-    fn add_missing(
+    /// Quarantines the offsets `start_offset..end_offset`, whose records are missing at `position` of a segment. The range has no bytes.
+    fn quarantine_missing_records(
         &mut self,
-        segment: Offset,
+        base_offset: Offset,
         position: u32,
-        first: Offset,
-        end: Offset,
+        start_offset: Offset,
+        end_offset: Offset,
         what: String,
     ) {
-        self.add_flaw(segment, DamagedPart { position, end_position: position, first, end, what });
+        self.quarantine_part(
+            base_offset,
+            DamagedPart {
+                position,
+                end_position: position,
+                first: start_offset,
+                end: end_offset,
+                what,
+            },
+        );
     }
 
-    fn add_flaw(&mut self, segment: Offset, flaw: DamagedPart) {
-        let damage = Damage::of(flaw, segment, self.env.clock.wall_ms());
-        self.found.extend(self.quarantine.add(&damage).cloned());
+    fn quarantine_part(&mut self, base_offset: Offset, damaged_part: DamagedPart) {
+        let damage = Damage::from_part(damaged_part, base_offset, self.env.clock.wall_ms());
+        self.new_damage.extend(self.quarantine.add(&damage).cloned());
     }
 
-    /// Reports the damage that was found and makes the list durable. Removes known ranges whose
-    /// records are no longer in the log.
-    pub(super) fn settle_quarantine(
+    /// Finishes the list of damaged (quarantined) ranges after recovery: drops the ranges whose records are no longer in the log, logs the new ones, and saves the list if it has changed.
+    pub(super) fn save_quarantine(
         &mut self,
         segments: &[Arc<Segment>],
         log_start: Offset,
         log_end: Offset,
     ) -> Result<(), LogError> {
-        let forgotten = self.quarantine.retain(|damage| {
-            let is_there = segments.iter().any(|segment| segment.base == damage.segment);
-            damage.first < log_end && (damage.end > log_start || is_there)
+        let has_dropped_ranges = self.quarantine.retain(|damage| {
+            let has_segment = segments.iter().any(|segment| segment.base == damage.segment);
+            damage.first < log_end && (damage.end > log_start || has_segment)
         });
-        for damage in &self.found {
-            damage.report(self.dir);
+        for damage in &self.new_damage {
+            damage.log_error(self.dir);
         }
 
-        if (forgotten || !self.found.is_empty()) && !self.is_fenced() {
+        if (has_dropped_ranges || !self.new_damage.is_empty()) && !self.is_fenced() {
             self.quarantine.write(self.env, self.dir)?;
         }
         Ok(())
     }
 
     /// Takes the list of damaged ranges for the opened log. `None` if it is empty.
-    pub(super) fn published(&mut self) -> Option<Arc<Quarantine>> {
-        let known = std::mem::take(&mut self.quarantine);
-        (!known.is_empty()).then(|| Arc::new(known))
+    pub(super) fn take_quarantine(&mut self) -> Option<Arc<Quarantine>> {
+        let quarantine = std::mem::take(&mut self.quarantine);
+        (!quarantine.is_empty()).then(|| Arc::new(quarantine))
     }
 }
 
 impl Log {
-    /// Checks the whole log to rebuild the list of damaged ranges, which was lost.
-    pub(super) fn remake_quarantine(&self) -> Result<(), LogError> {
+    /// Verifies the whole log to rebuild its list of damaged (quarantined) ranges, which was lost. Writes the list even if no damage is found, which removes a damaged file.
+    pub(super) fn rebuild_quarantine(&self) -> Result<(), LogError> {
         match self.scrub(&FullSpeed) {
             Ok(_) | Err(ScrubError::Stopped) => {}
             Err(ScrubError::Storage(error)) => return Err(error),
         }
-        let known =
-            self.quarantine.load_full().map_or(Quarantine::default(), |known| (*known).clone());
-        known.write(&self.env, &self.dir)
+        let quarantine = self
+            .quarantine
+            .load_full()
+            .map_or(Quarantine::default(), |quarantine| (*quarantine).clone());
+        quarantine.write(&self.env, &self.dir)
     }
 }

@@ -17,134 +17,162 @@ use env::disk::DirEntry;
 use parking_lot::Mutex;
 use records::{LeaderEpoch, Offset};
 
-use super::opening::{Opening, SMALL_FILE_MAX};
+use super::opening::{LogRecovery, SMALL_FILE_BYTES_MAX};
 use crate::epochs::Epochs;
 use crate::error::LogError;
 use crate::names;
 use crate::producers::known_epoch;
-use crate::rescan::each_header;
+use crate::rescan::for_each_header;
 use crate::segment::{Segment, SegmentCache};
 
-impl Opening<'_> {
-    /// Loads the epochs of the log.
+impl LogRecovery<'_> {
+    /// Restores the leader epoch cache of a log. Uses the list stored in the log directory's catalogue, or else Kafka's `leader-epoch-checkpoint` file from older versions if the batches agree with it. After an unclean shutdown, reads the newer epochs from the batch headers.
     pub(super) fn load_epochs(
         &mut self,
-        names: &[DirEntry],
+        dir_entries: &[DirEntry],
         segments: &[Arc<Segment>],
         log_start: Offset,
         log_end: Offset,
     ) -> Result<Epochs, LogError> {
         let path = self.dir.join(names::EPOCHS);
-        let has_file = names.iter().any(|entry| entry.name == names::EPOCHS);
-        let mut epochs = match self.epochs.take().and_then(|list| Epochs::of_list(&list)) {
-            Some(list) => {
-                if has_file {
-                    self.remove(&path)?;
+        let has_file = dir_entries.iter().any(|entry| entry.name == names::EPOCHS);
+        let mut epochs =
+            match self.stored_epochs.take().and_then(|stored| Epochs::from_stored(&stored)) {
+                Some(stored) => {
+                    if has_file {
+                        self.remove_file(&path)?;
+                    }
+                    if self.is_clean {
+                        stored
+                    } else {
+                        self.extend_stored_epochs(stored, segments, log_start)?
+                    }
                 }
-                if self.clean { list } else { self.epochs_after_list(list, segments, log_start)? }
-            }
-            None => {
-                let read = has_file.then(|| self.disk().read(&path, SMALL_FILE_MAX).ok()).flatten();
-                let file = read.and_then(|bytes| Epochs::decode(&bytes));
-                let trusted_end =
-                    if self.clean { log_end } else { self.recovery_point.min(self.epochs_to) };
-                match file.filter(|file| self.fits(file, segments, log_start..trusted_end)) {
-                    Some(file) if self.clean => file,
-                    file => self.epochs_with_file(file, segments, log_start)?,
+                None => {
+                    let file_bytes = has_file
+                        .then(|| self.disk().read(&path, SMALL_FILE_BYTES_MAX).ok())
+                        .flatten();
+                    let file_epochs = file_bytes.and_then(|bytes| Epochs::decode(&bytes));
+                    let trusted_end = if self.is_clean {
+                        log_end
+                    } else {
+                        self.recovery_point.min(self.epochs_valid_end)
+                    };
+                    match file_epochs.filter(|file_epochs| {
+                        self.epochs_match_batches(file_epochs, segments, log_start..trusted_end)
+                    }) {
+                        Some(file_epochs) if self.is_clean => file_epochs,
+                        file_epochs => {
+                            self.recover_epochs_with_file(file_epochs, segments, log_start)?
+                        }
+                    }
                 }
-            }
-        };
+            };
         epochs.truncate_from_end(log_end.next());
         epochs.truncate_from_start(log_start);
         Ok(epochs)
     }
 
-    /// Whether Kafka's epoch file matches the log. Compares it with the batches on both sides of each epoch's start, and at both ends
-    /// of `offsets`. Epochs rise with offsets, so all other batches then match too. Unreadable batches are ignored.
-    fn fits(&self, file: &Epochs, segments: &[Arc<Segment>], offsets: Range<Offset>) -> bool {
-        let warm = Mutex::new(SegmentCache::default());
-        let starts =
-            file.entries().iter().map(|(_, start)| *start).chain([offsets.start, offsets.end]);
-        let edges = starts.flat_map(|start| [start.max(offsets.start) - 1, start]);
-        edges.filter(|offset| offsets.contains(offset)).all(|offset| {
+    /// Whether the epochs from Kafka's checkpoint file, which has no checksum, match the log. Compares them with the batches on both sides of each epoch's start, and at both ends of `offsets`. Epochs rise with offsets, so all other batches then match too. Unreadable batches are ignored.
+    fn epochs_match_batches(
+        &self,
+        file_epochs: &Epochs,
+        segments: &[Arc<Segment>],
+        offsets: Range<Offset>,
+    ) -> bool {
+        let cache = Mutex::new(SegmentCache::default());
+        let starts = file_epochs
+            .entries()
+            .iter()
+            .map(|(_, start)| *start)
+            .chain([offsets.start, offsets.end]);
+        let boundary_offsets = starts.flat_map(|start| [start.max(offsets.start) - 1, start]);
+        boundary_offsets.filter(|offset| offsets.contains(offset)).all(|offset| {
             let segment = segments.iter().find(|segment| segment.extent().next > offset);
-            let header = segment.and_then(|it| it.header_at(self.disk(), &warm, offset).ok()?);
+            let header =
+                segment.and_then(|segment| segment.header_at(self.disk(), &cache, offset).ok()?);
             header.is_none_or(|header| {
-                let ends = [header.base_offset.max(offsets.start), header.last_offset()];
-                ends.iter().all(|end| file.of(*end) == known_epoch(header.leader_epoch))
+                let batch_offsets = [header.base_offset.max(offsets.start), header.last_offset()];
+                batch_offsets
+                    .iter()
+                    .all(|end| file_epochs.of(*end) == known_epoch(header.leader_epoch))
             })
         })
     }
 
-    /// The epochs of a log that was not closed cleanly and has a list in the catalogue.
-    fn epochs_after_list(
+    /// Completes the `stored` leader epochs of a log that was not closed cleanly, from the batch headers after the offset up to which they are valid. If the last batch before the recovery point has the latest stored epoch, no epoch began in between, and those headers need not be read.
+    fn extend_stored_epochs(
         &self,
-        list: Epochs,
+        stored: Epochs,
         segments: &[Arc<Segment>],
         log_start: Offset,
     ) -> Result<Epochs, LogError> {
-        let point = self.recovery_point;
-        let listed_to = self.epochs_to;
-        if listed_to < point {
-            let last = point.max(log_start.next()) - 1;
-            let seen = self.epochs_from(segments, last, Epochs::default())?;
-            let newest = seen.entries().first().filter(|(_, start)| *start < point);
-            if newest.is_some_and(|(epoch, _)| list.latest() == Some(*epoch)) {
-                return Ok(list.followed_by(&seen));
+        let recovery_point = self.recovery_point;
+        let valid_end = self.epochs_valid_end;
+        if valid_end < recovery_point {
+            let last_synced_offset = recovery_point.max(log_start.next()) - 1;
+            let later_epochs =
+                self.scan_epochs_from(segments, last_synced_offset, Epochs::default())?;
+            let epoch_at_recovery_point =
+                later_epochs.entries().first().filter(|(_, start)| *start < recovery_point);
+            if epoch_at_recovery_point.is_some_and(|(epoch, _)| stored.latest() == Some(*epoch)) {
+                return Ok(stored.extended_with(&later_epochs));
             }
         }
 
-        let trusted_end = point.min(listed_to);
-        self.epochs_from(segments, trusted_end.max(log_start), list.cut(trusted_end))
+        let trusted_end = recovery_point.min(valid_end);
+        self.scan_epochs_from(
+            segments,
+            trusted_end.max(log_start),
+            stored.truncated_from_end(trusted_end),
+        )
     }
 
-    /// The epochs of a log that was not closed cleanly and may have Kafka's file. The file can be
-    /// newer than the catalogue, or describe records that were truncated since. It is trusted as a
-    /// whole if all batches after the part that is certain agree with it.
-    fn epochs_with_file(
+    /// Restores the leader epochs of a log that was not closed cleanly and may have Kafka's checkpoint file. The file can be newer than the recovery point, or describe records that were truncated since. It is trusted as a whole if all batches after the part that is certain agree with it. Otherwise those batches give the later epochs.
+    fn recover_epochs_with_file(
         &self,
-        file: Option<Epochs>,
+        file_epochs: Option<Epochs>,
         segments: &[Arc<Segment>],
         log_start: Offset,
     ) -> Result<Epochs, LogError> {
-        let Some(file) = file else {
-            return self.epochs_from(segments, log_start, Epochs::default());
+        let Some(file_epochs) = file_epochs else {
+            return self.scan_epochs_from(segments, log_start, Epochs::default());
         };
 
-        let trusted_end = self.recovery_point.min(self.epochs_to);
-        let mut read = file.clone().cut(trusted_end);
-        let mut agrees = true;
-        self.each_epoch(segments, trusted_end.max(log_start), |epoch, start| {
-            agrees &= file.of(start) == Some(epoch);
-            read.assign(epoch, start);
+        let trusted_end = self.recovery_point.min(self.epochs_valid_end);
+        let mut scanned_epochs = file_epochs.clone().truncated_from_end(trusted_end);
+        let mut file_agrees = true;
+        self.for_each_epoch(segments, trusted_end.max(log_start), |epoch, start| {
+            file_agrees &= file_epochs.of(start) == Some(epoch);
+            scanned_epochs.assign(epoch, start);
         })?;
-        Ok(if agrees { file } else { read })
+        Ok(if file_agrees { file_epochs } else { scanned_epochs })
     }
 
-    /// Adds the epochs of all batches that end at or after `from` to the known ones.
-    fn epochs_from(
+    /// Adds the leader epochs of all batches that end at or after the offset `from` to `epochs`.
+    fn scan_epochs_from(
         &self,
         segments: &[Arc<Segment>],
         from: Offset,
-        mut known: Epochs,
+        mut epochs: Epochs,
     ) -> Result<Epochs, LogError> {
-        self.each_epoch(segments, from, |epoch, start| {
-            known.assign(epoch, start);
+        self.for_each_epoch(segments, from, |epoch, start| {
+            epochs.assign(epoch, start);
         })?;
-        Ok(known)
+        Ok(epochs)
     }
 
-    /// Calls `see` with the epoch and base offset of every batch that ends at or after `from`.
-    fn each_epoch(
+    /// Calls `visit` with the leader epoch and base offset of every batch that ends at or after the offset `from`, unless its epoch is unknown.
+    fn for_each_epoch(
         &self,
         segments: &[Arc<Segment>],
         from: Offset,
-        mut see: impl FnMut(LeaderEpoch, Offset),
+        mut visit: impl FnMut(LeaderEpoch, Offset),
     ) -> Result<(), LogError> {
-        let warm = Mutex::new(SegmentCache::default());
-        each_header(self.disk(), &warm, segments, from, |_, header, _| {
+        let cache = Mutex::new(SegmentCache::default());
+        for_each_header(self.disk(), &cache, segments, from, |_, header, _| {
             if let Some(epoch) = known_epoch(header.leader_epoch) {
-                see(epoch, header.base_offset);
+                visit(epoch, header.base_offset);
             }
             Ok(())
         })

@@ -3,7 +3,7 @@
 //!
 //! A `.txnindex` file is written together with a snapshot, and trusted as far as that goes. Markers
 //! after the snapshot are found by the same pass over the batches that restores the producers.
-//! Without the file, the markers before the snapshot stay unlisted until a reader needs them.
+//! Without the file, the markers before the snapshot stay unindexed until a reader needs them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,145 +12,162 @@ use env::disk::DirEntry;
 use parking_lot::Mutex;
 use records::Offset;
 
-use super::opening::Opening;
+use super::opening::LogRecovery;
 use crate::error::LogError;
-use crate::log::unsynced::Pending;
+use crate::log::unsynced::PendingFile;
 use crate::names;
 use crate::producers::Producers;
-use crate::rescan::{ReplayState, can_resume, replay};
-use crate::segment::{Extent, Segment, SegmentCache};
-use crate::transactions::aborted::Entry;
-use crate::transactions::search::{read_file, rebuild};
-use crate::transactions::state::Transactions;
+use crate::rescan::{ProducerReplayState, can_replay_from_snapshot, replay_producer_state};
+use crate::segment::{Segment, SegmentCache, SegmentEnd};
+use crate::transactions::aborted::TxnIndexEntry;
+use crate::transactions::search::{read_txn_index_file, rebuild_aborted};
+use crate::transactions::state::TransactionState;
 
-impl Opening<'_> {
-    /// Loads the last valid snapshot and applies the batches after it.
+impl LogRecovery<'_> {
+    /// Restores the state of producers and transactions: loads the newest valid producer snapshot and applies the batches after it. Removes the snapshots that are untrusted or invalid, and those that are neither used nor at the start of a segment.
     pub(super) fn load_producers(
         &mut self,
         segments: &[Arc<Segment>],
         log_start: Offset,
         log_end: Offset,
-    ) -> Result<(Producers, Transactions), LogError> {
-        let now = self.env.clock.wall_ms();
+    ) -> Result<(Producers, TransactionState), LogError> {
+        let now_ms = self.env.clock.wall_ms();
         let entries = self
             .disk()
             .read_dir(self.dir)
             .map_err(|error| LogError::io(self.dir, "list", error))?;
-        let mut snapshots: Vec<Offset> = names::offsets_of(&entries, names::SNAPSHOT).collect();
-        let compacted_to = self.is_compacted.then_some(self.durable);
+        let mut snapshot_offsets: Vec<Offset> =
+            names::file_offsets(&entries, names::SNAPSHOT).collect();
+        let compacted_end = self.is_compacted.then_some(self.durable_end);
 
-        let mut from = segments.first().map_or(Offset::ZERO, |segment| segment.base);
+        let mut replay_start = segments.first().map_or(Offset::ZERO, |segment| segment.base);
         let mut producers = Producers::default();
-        let mut chosen = None;
-        while let Some(offset) = snapshots.pop() {
+        let mut chosen_offset = None;
+        while let Some(offset) = snapshot_offsets.pop() {
             let path = self.dir.join(names::segment_file(offset, names::SNAPSHOT));
-            if offset > log_end || !self.trusts(offset) {
-                self.remove(&path)?;
+            if offset > log_end || !self.trusts_files_before(offset) {
+                self.remove_file(&path)?;
                 continue;
             }
-            if chosen.is_none() {
-                match self.snapshot(offset) {
-                    Some(read) if can_resume(offset, &read, segments, compacted_to) => {
-                        chosen = Some(offset);
-                        from = offset;
-                        producers = read;
+            if chosen_offset.is_none() {
+                match self.read_snapshot(offset) {
+                    Some(snapshot_state)
+                        if can_replay_from_snapshot(
+                            offset,
+                            &snapshot_state,
+                            segments,
+                            compacted_end,
+                        ) =>
+                    {
+                        chosen_offset = Some(offset);
+                        replay_start = offset;
+                        producers = snapshot_state;
                     }
                     Some(_) if segments.iter().any(|segment| segment.base == offset) => {}
-                    Some(_) | None => self.remove(&path)?,
+                    Some(_) | None => self.remove_file(&path)?,
                 }
             } else if !segments.iter().any(|segment| segment.base == offset) {
-                self.remove(&path)?;
+                self.remove_file(&path)?;
             }
         }
 
-        self.snapshot_at = chosen;
-        let mut state = ReplayState::from(from, producers, log_start);
-        self.replay(segments, from, &mut state, now)?;
-        let has_aborted = self.load_aborted(&entries, segments, from, &state.aborted)?;
-        let ReplayState { mut producers, ongoing, .. } = state;
-        producers.expire(now, self.expiration_ms);
-        producers.void_verifications();
-        Ok((producers, Transactions::new(ongoing, has_aborted)))
+        self.snapshot_offset = chosen_offset;
+        let mut state = ProducerReplayState::from(replay_start, producers, log_start);
+        self.replay_and_snapshot(segments, replay_start, &mut state, now_ms)?;
+        let has_aborted =
+            self.load_txn_indexes(&entries, segments, replay_start, &state.aborted)?;
+        let ProducerReplayState { mut producers, unstable, .. } = state;
+        producers.expire(now_ms, self.producer_expiration_ms);
+        producers.invalidate_verifications();
+        Ok((producers, TransactionState::new(unstable, has_aborted)))
     }
 
-    /// Restores the lists of aborted transactions. `replayed` has those with markers from `from` on.
-    /// Returns whether there may be any.
-    fn load_aborted(
+    /// Restores each segment's list of aborted transactions. Markers before `replay_start` come from the `.txnindex` files, which are read only where necessary. `replayed` has the transactions with later markers. Schedules missing or outdated files for the next sync. Returns whether the log may have any aborted transactions.
+    fn load_txn_indexes(
         &mut self,
         entries: &[DirEntry],
         segments: &[Arc<Segment>],
-        from: Offset,
-        replayed: &[Entry],
+        replay_start: Offset,
+        replayed: &[TxnIndexEntry],
     ) -> Result<bool, LogError> {
-        let filed: BTreeSet<Offset> = names::offsets_of(entries, names::TXN_INDEX).collect();
+        let indexed_segments: BTreeSet<Offset> =
+            names::file_offsets(entries, names::TXN_INDEX).collect();
         let mut may_have_any = segments.len() > 1;
-        for (at, segment) in segments.iter().enumerate() {
-            let base = segment.base;
-            let Extent { size, next } = segment.extent();
-            let is_active = at + 1 == segments.len();
-            let has_file = filed.contains(&base);
-            if has_file && next <= from && !is_active {
+        for (index, segment) in segments.iter().enumerate() {
+            let base_offset = segment.base;
+            let SegmentEnd { size, next: end_offset } = segment.extent();
+            let is_active = index + 1 == segments.len();
+            let has_file = indexed_segments.contains(&base_offset);
+            if has_file && end_offset <= replay_start && !is_active {
                 segment.aborted.set_unread();
                 continue;
             }
 
             let path = segment.sibling(names::TXN_INDEX);
-            let relies_on_file = has_file && base < from;
+            let relies_on_file = has_file && base_offset < replay_start;
             // If the segment was larger, it was truncated since, perhaps by a version that does not know
             // the file.
-            let file = relies_on_file.then(|| read_file(self.disk(), &path)).flatten();
-            let file = file.filter(|(_, written)| *written <= size).map(|(entries, _)| entries);
-            let mut list = match &file {
+            let file_entries =
+                relies_on_file.then(|| read_txn_index_file(self.disk(), &path)).flatten();
+            let file_entries = file_entries
+                .filter(|(_, size_at_write)| *size_at_write <= size)
+                .map(|(entries, _)| entries);
+            let mut aborted = match &file_entries {
                 None if relies_on_file => {
-                    let segments = segments.get(..=at).unwrap_or_default();
-                    rebuild(self.disk(), &Mutex::default(), segments, from)?
+                    let segments = segments.get(..=index).unwrap_or_default();
+                    rebuild_aborted(self.disk(), &Mutex::default(), segments, replay_start)?
                 }
-                file => file.clone().unwrap_or_default(),
+                file_entries => file_entries.clone().unwrap_or_default(),
             };
 
             // Later entries may be about markers that were lost.
-            list.retain(|entry| (base..from).contains(&entry.transaction.last));
-            let is_here = |entry: &&Entry| (base..next).contains(&entry.transaction.last);
-            list.extend(replayed.iter().filter(is_here));
-            let is_void = has_file && list.is_empty() && file.as_ref() != Some(&list);
-            if is_void {
+            aborted.retain(|entry| (base_offset..replay_start).contains(&entry.transaction.last));
+            let ends_in_segment = |entry: &&TxnIndexEntry| {
+                (base_offset..end_offset).contains(&entry.transaction.last)
+            };
+            aborted.extend(replayed.iter().filter(ends_in_segment));
+            let is_file_outdated =
+                has_file && aborted.is_empty() && file_entries.as_ref() != Some(&aborted);
+            if is_file_outdated {
                 // The markers that the file is about were lost or truncated.
-                self.remove(&path)?;
+                self.remove_file(&path)?;
             }
 
-            let unlisted = Some(from.min(next)).filter(|end| !has_file && *end > base);
-            may_have_any |= !list.is_empty() || unlisted.is_some();
-            let list = Arc::new(list);
-            segment.aborted.set(list.clone(), unlisted);
+            // Without a file, the markers before the replay are unknown until a consumer needs them.
+            let unindexed_end =
+                Some(replay_start.min(end_offset)).filter(|end| !has_file && *end > base_offset);
+            may_have_any |= !aborted.is_empty() || unindexed_end.is_some();
+            let aborted = Arc::new(aborted);
+            segment.aborted.set(aborted.clone(), unindexed_end);
 
-            let is_due = !is_active || (relies_on_file && (is_void || file.is_none()));
-            if is_due && unlisted.is_none() && size > 0 {
+            let needs_write =
+                !is_active || (relies_on_file && (is_file_outdated || file_entries.is_none()));
+            if needs_write && unindexed_end.is_none() && size > 0 {
                 if !is_active {
-                    segment.aborted.set_filed(&list);
+                    segment.aborted.set_filed(&aborted);
                 }
-                self.pending.insert(0, Pending::Aborted(segment.clone(), list));
+                self.pending_files.insert(0, PendingFile::TxnIndex(segment.clone(), aborted));
             }
         }
         Ok(may_have_any)
     }
 
-    /// Applies the batches from `from` on. Schedules missing snapshots at the start of each
-    /// segment, because once the segments before it are deleted, only the snapshot preserves the
-    /// state of their producers.
-    fn replay(
+    /// Applies the batches from the offset `from` on to the producer and transaction state. Schedules missing snapshots at the start of each segment, because once the segments before it are deleted, only the snapshot preserves the state of their producers.
+    fn replay_and_snapshot(
         &mut self,
         segments: &[Arc<Segment>],
         from: Offset,
-        state: &mut ReplayState,
-        now: i64,
+        state: &mut ProducerReplayState,
+        now_ms: i64,
     ) -> Result<(), LogError> {
-        let warm = Mutex::new(SegmentCache::default());
+        let cache = Mutex::new(SegmentCache::default());
         for segment in segments {
             if segment.base > from {
-                self.pending.push(Pending::Snapshot(segment.base, state.producers.encode()));
+                self.pending_files
+                    .push(PendingFile::Snapshot(segment.base, state.producers.encode()));
             }
             let segment = std::slice::from_ref(segment);
-            replay(self.disk(), &warm, segment, from, Offset::MAX, state, now)?;
+            replay_producer_state(self.disk(), &cache, segment, from, Offset::MAX, state, now_ms)?;
         }
         Ok(())
     }

@@ -8,53 +8,54 @@
 use env::disk::DirEntry;
 use records::Offset;
 
-use super::opening::Opening;
+use super::opening::LogRecovery;
 use crate::compact::swap::SwapFile;
 use crate::error::LogError;
 use crate::names;
 use crate::restart;
 
-impl Opening<'_> {
-    /// Finishes a restart of the log at another offset. Returns that offset.
+impl LogRecovery<'_> {
+    /// If a crash interrupted a full truncation, which removes all records and restarts the log at another offset, finishes it. Returns that offset, or `None` if there was no such truncation.
     pub(super) fn finish_restart(
         &mut self,
         entries: &[DirEntry],
     ) -> Result<Option<Offset>, LogError> {
-        let Some(start) = restart::find_unfinished(entries) else { return Ok(None) };
-        self.check_fence()?;
-        restart::finish(self.disk(), self.dir, self.journal, start)?;
+        let Some(start) = restart::find_unfinished_truncation(entries) else { return Ok(None) };
+        self.ensure_not_fenced()?;
+        restart::finish_truncation(self.disk(), self.dir, self.journal, start)?;
 
         // What is known about the log is about records that are gone.
-        self.clean = false;
+        self.is_clean = false;
         self.recovery_point = start;
-        self.durable = start;
-        self.epochs_to = start;
-        self.index = None;
-        self.epochs = None;
+        self.durable_end = start;
+        self.epochs_valid_end = start;
+        self.stored_index_checksum = None;
+        self.stored_epochs = None;
         Ok(Some(start))
     }
 
-    /// Removes `.cleaned` files and finishes swaps.
+    /// Cleans up after an interrupted compaction: removes its incomplete `.cleaned` files, and lets each complete `.swap` file replace the old segments.
     pub(super) fn finish_swaps(&mut self, entries: &[DirEntry]) -> Result<(), LogError> {
         let mut swaps = Vec::new();
         for entry in entries {
-            if !is_left(&entry.name) {
+            if !is_compaction_leftover(&entry.name) {
                 continue;
             }
-            let found = SwapFile::read(self.disk(), self.dir, &entry.name, self.interval)?;
-            match found.filter(|_| entry.name.ends_with(names::SWAP)) {
+            let swap_file =
+                SwapFile::read(self.disk(), self.dir, &entry.name, self.index_interval_bytes)?;
+            match swap_file.filter(|_| entry.name.ends_with(names::SWAP)) {
                 Some(swap) => swaps.push(swap),
-                None => self.remove(&self.dir.join(&entry.name))?,
+                None => self.remove_file(&self.dir.join(&entry.name))?,
             }
         }
 
         for swap in swaps {
-            self.check_fence()?;
+            self.ensure_not_fenced()?;
             for entry in entries {
-                if let Some((base, kind)) = names::parse_segment_file(&entry.name)
-                    && swap.replaces(base, kind)
+                if let Some((base_offset, extension)) = names::parse_segment_file(&entry.name)
+                    && swap.replaces(base_offset, extension)
                 {
-                    self.remove(&self.dir.join(&entry.name))?;
+                    self.remove_file(&self.dir.join(&entry.name))?;
                 }
             }
             swap.finish(self.disk(), self.dir)?;
@@ -64,6 +65,6 @@ impl Opening<'_> {
 }
 
 /// Whether an interrupted compaction left the file behind.
-pub(super) fn is_left(name: &str) -> bool {
+pub(super) fn is_compaction_leftover(name: &str) -> bool {
     name.ends_with(names::CLEANED) || name.ends_with(names::SWAP)
 }

@@ -11,191 +11,207 @@ use env::File;
 use env::disk::OpenMode;
 use records::{BatchHeader, Offset};
 
-use super::opening::Opening;
+use super::opening::LogRecovery;
 use super::segments::SegmentFile;
 use crate::config::Durability;
 use crate::error::LogError;
-use crate::index::{self, Index};
+use crate::index::{self, SegmentIndex};
 use crate::segment::{BatchSummary, Segment, read_index_files};
 use crate::torn;
-use crate::truncate::resume;
+use crate::truncate::{IndexTrust, resume_from_index};
 use crate::walk::{WalkError, to_usize};
 
 /// How many bytes of a tail are rewritten at once.
-const REWRITTEN_AT_ONCE: u32 = 1 << 20;
+const REWRITE_STEP_BYTES: u32 = 1 << 20;
 
-impl Opening<'_> {
-    /// Reads as much of a segment as necessary: only headers for durable records that are not
-    /// indexed, and whole batches for everything that may not be durable.
-    pub(super) fn read_segment(
+/// Whether recovery has already searched a segment for damage when it reads it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ReadAttempt {
+    First,
+    /// All damage in the segment's durable records is quarantined.
+    AfterDamageScan,
+}
+
+impl LogRecovery<'_> {
+    /// Rebuilds a segment's indexes and end offset during recovery, and returns it with its open file. Reads only the headers of trusted batches that the index files do not cover, and verifies all later batches. An invalid batch after the durable end is a torn write, and is truncated. One before it is an error.
+    pub(super) fn scan_segment(
         &mut self,
-        found: &SegmentFile,
-        next_base: Option<Offset>,
-        is_examined: bool,
+        segment_file: &SegmentFile,
+        next_base_offset: Option<Offset>,
+        attempt: ReadAttempt,
     ) -> Result<(Arc<Segment>, Arc<dyn File>), LogError> {
-        let path = &found.path;
+        let path = &segment_file.path;
         let file = self
             .disk()
             .open(path, OpenMode::Write)
             .map_err(|error| LogError::io(path, "open", error))?;
-        let modified = file.modified_ms().map_err(|error| LogError::io(path, "read", error))?;
-        let segment = Segment::active(path.clone(), found.base, file.clone());
-        segment.set_holes(self.quarantine.holes(found.base));
-        let interval = self.interval;
-        let trusted = self.trusted();
-        self.resume(&segment, &*file, found, trusted);
-        if !self.clean {
+        let modified_ms = file.modified_ms().map_err(|error| LogError::io(path, "read", error))?;
+        let segment = Segment::active(path.clone(), segment_file.base, file.clone());
+        segment.set_holes(self.quarantine.holes(segment_file.base));
+        let index_interval_bytes = self.index_interval_bytes;
+        let trusted_end = self.trusted_end();
+        self.resume_from_index_files(&segment, &*file, segment_file, trusted_end);
+        if !self.is_clean {
             // After the recovery point, the index files may describe lost records. They are written
             // again when the segment is sealed.
-            self.remove_indexes(found.base)?;
+            self.remove_indexes(segment_file.base)?;
         }
 
-        let mut walk = segment.headers(&*file, segment.extent().size, found.size);
+        let mut walk = segment.headers(&*file, segment.extent().size, segment_file.size);
         loop {
             segment.skip_hole();
-            if segment.extent().next >= trusted {
+            if segment.extent().next >= trusted_end {
                 break;
             }
 
             // A wrong base offset must not be mistaken for the end of the durable records.
-            let end = next_base.unwrap_or(Offset::MAX).min(self.known_end());
-            let step = walk.next().and_then(|step| match step {
+            let offset_limit =
+                next_base_offset.unwrap_or(Offset::MAX).min(self.durable_end_bound());
+            let next_batch = walk.next().and_then(|next_batch| match next_batch {
                 Some((position, header))
-                    if header.base_offset < segment.extent().next || header.next_offset() > end =>
+                    if header.base_offset < segment.extent().next
+                        || header.next_offset() > offset_limit =>
                 {
                     let what = format!("a batch with the unexpected offset {}", header.base_offset);
                     Err(WalkError::Damaged { position, what })
                 }
-                step => Ok(step),
+                next_batch => Ok(next_batch),
             });
 
-            match step.map_err(|error| error.in_file(path, segment.extent().next))? {
-                Some((_, header)) => segment.publish(&[BatchSummary::of(&header)], interval),
+            match next_batch.map_err(|error| error.in_file(path, segment.extent().next))? {
+                Some((_, header)) => {
+                    segment.publish(&[BatchSummary::of(&header)], index_interval_bytes);
+                }
                 None => break,
             }
         }
 
         segment.skip_hole();
-        let mut walk = segment.batches(&*file, segment.extent().size, found.size);
+        let mut walk = segment.batches(&*file, segment.extent().size, segment_file.size);
         let mut durable_size = segment.extent().size;
         loop {
             segment.skip_hole();
-            let extent = segment.extent();
-            if extent.next <= self.durable {
-                durable_size = extent.size;
+            let segment_end = segment.extent();
+            if segment_end.next <= self.durable_end {
+                durable_size = segment_end.size;
             }
 
-            let mut is_durable = extent.next < self.durable;
-            let step = walk.next().and_then(|step| match step {
-                Some((position, batch)) if !self.may_follow(&segment, &batch.header) => {
+            let mut is_durable = segment_end.next < self.durable_end;
+            let next_batch = walk.next().and_then(|next_batch| match next_batch {
+                Some((position, batch)) if !self.can_be_next_batch(&segment, &batch.header) => {
                     // If the batch is durable, its offset shows that an earlier one is wrong. If
                     // not, the batch is torn.
-                    is_durable |= !is_examined && batch.header.base_offset < self.durable;
+                    is_durable |= attempt == ReadAttempt::First
+                        && batch.header.base_offset < self.durable_end;
                     let what = format!("the next batch has offset {}", batch.header.base_offset);
                     Err(WalkError::Damaged { position, what })
                 }
-                step => Ok(step),
+                next_batch => Ok(next_batch),
             });
 
-            match step {
+            match next_batch {
                 Ok(Some((_, batch))) => {
-                    segment.publish(&[BatchSummary::of(&batch.header)], interval);
+                    segment.publish(&[BatchSummary::of(&batch.header)], index_interval_bytes);
                 }
                 Ok(None) => break,
-                Err(error @ WalkError::Io(_)) => return Err(error.in_file(path, extent.next)),
+                Err(error @ WalkError::Io(_)) => return Err(error.in_file(path, segment_end.next)),
                 Err(error) if is_durable => {
-                    return Err(error.in_file(path, extent.next));
+                    return Err(error.in_file(path, segment_end.next));
                 }
                 Err(WalkError::Damaged { position, what }) => {
                     tracing::info!(
-                        segment = %path.display(), position, offset = %extent.next, what,
-                        bytes = found.size - extent.size,
+                        segment = %path.display(), position, offset = %segment_end.next, what,
+                        bytes = segment_file.size - segment_end.size,
                         "truncated an invalid batch after the durable end"
                     );
-                    if let Some(copy) = self.torn_copy(extent.next) {
-                        let bytes = u64::from(extent.size)..u64::from(found.size);
-                        torn::keep(self.disk(), &*file, path, bytes, &copy);
+                    if let Some(copy_path) = self.torn_copy_path(segment_end.next) {
+                        let bytes = u64::from(segment_end.size)..u64::from(segment_file.size);
+                        torn::save_copy(self.disk(), &*file, path, bytes, &copy_path);
                     }
-                    file.set_len(u64::from(extent.size))
+                    file.set_len(u64::from(segment_end.size))
                         .map_err(|error| LogError::io(path, "truncate", error))?;
-                    self.cut = true;
+                    self.has_truncated = true;
                     break;
                 }
             }
         }
-        if !self.clean && self.durability == Durability::Fsync {
-            rewrite(&*file, durable_size, segment.extent().size)
+        if !self.is_clean && self.durability == Durability::Fsync {
+            rewrite_in_place(&*file, durable_size, segment.extent().size)
                 .map_err(|error| LogError::io(path, "write", error))?;
         }
-        if !self.clean {
+        if !self.is_clean {
             // The age of records without a timestamp counts from the file's modification time. If
             // it cannot be set, they are kept longer.
-            let _ = file.set_modified_ms(modified);
+            let _ = file.set_modified_ms(modified_ms);
         }
-        if !self.clean && (self.cut || segment.extent().next > self.recovery_point) {
-            self.synced.push(file.clone());
-        } else if !self.clean {
+        if !self.is_clean && (self.has_truncated || segment.extent().next > self.recovery_point) {
+            self.unsynced_segments.push(file.clone());
+        } else if !self.is_clean {
             // A truncation may have been interrupted, so the file's length may not be durable.
-            self.small.push(file.clone());
+            self.small_files.push(file.clone());
         }
         Ok((Arc::new(segment), file))
     }
 
-    /// Whether a valid batch can be the next one of a segment. If the leader's log is compacted, a
-    /// follower's has gaps, which can look as if batches were lost.
+    /// Whether a valid batch can be the next one of a segment during recovery. If the leader's log is compacted, a follower's has gaps, which can look as if batches were lost.
     ///
-    /// Below the durable end, a gap is plausible if a batch still ends exactly there, because the
-    /// durable end is always the end of a batch. After it, only compacted topics may have gaps. In
-    /// others, a follower gets the records again that are truncated here.
-    fn may_follow(&self, segment: &Segment, header: &BatchHeader) -> bool {
-        let base = header.base_offset;
-        let end = segment.extent().next;
-        if base <= end {
-            return base == end;
+    /// Below the durable end, a gap is plausible if a batch can still end exactly there, because the durable end is always the end of a batch. After it, only compacted topics may have gaps. In others, a follower gets the records again that are truncated here.
+    fn can_be_next_batch(&self, segment: &Segment, header: &BatchHeader) -> bool {
+        let base_offset = header.base_offset;
+        let previous_end = segment.extent().next;
+        if base_offset <= previous_end {
+            return base_offset == previous_end;
         }
-        let is_plausible = if end < self.durable {
-            header.next_offset() <= self.durable
+        let is_plausible = if previous_end < self.durable_end {
+            header.next_offset() <= self.durable_end
         } else {
             self.is_compacted
         };
         is_plausible && header.last_offset() - segment.base <= i64::from(i32::MAX)
     }
 
-    /// Uses the index files for the trusted part of the segment. They were overwritten as the
-    /// segment grew, and a crash may have torn them. The checksum tells whether they are the
-    /// durable ones.
-    fn resume(&mut self, segment: &Segment, file: &dyn File, found: &SegmentFile, trusted: Offset) {
-        self.covered = 0;
-        let Some((offsets, times)) = read_index_files(self.disk(), &found.path, found.base) else {
+    /// Loads a segment's index files for its batches before `trusted_end`, so that recovery need not read those. The files were overwritten as the segment grew, and a crash may have torn them. So they are used only if they match the stored checksum.
+    fn resume_from_index_files(
+        &mut self,
+        segment: &Segment,
+        file: &dyn File,
+        segment_file: &SegmentFile,
+        trusted_end: Offset,
+    ) {
+        self.indexed_position = 0;
+        let Some((offsets, times)) =
+            read_index_files(self.disk(), &segment_file.path, segment_file.base)
+        else {
             return;
         };
 
-        let checksum = index::checksum(found.base, &offsets, &times);
-        let is_known = self.index == Some(checksum);
+        let checksum = index::checksum(segment_file.base, &offsets, &times);
+        let matches_checksum = self.stored_index_checksum == Some(checksum);
         // An older version wrote no checksum. Trust its index files only if the log was closed
         // cleanly.
-        if !is_known && (self.index.is_some() || !self.clean) {
+        if !matches_checksum && (self.stored_index_checksum.is_some() || !self.is_clean) {
             return;
         }
 
-        self.indexed = if self.clean { self.index } else { None };
-        if let Some(index) = Index::decode(&offsets, &times, found.size) {
-            self.covered = index.offsets.last().map_or(0, |last| last.position);
-            resume(segment, file, index, is_known, trusted, found.size);
+        self.valid_index_checksum = if self.is_clean { self.stored_index_checksum } else { None };
+        if let Some(index) = SegmentIndex::decode(&offsets, &times, segment_file.size) {
+            self.indexed_position = index.offsets.last().map_or(0, |last| last.position);
+            let trust = if matches_checksum { IndexTrust::Trusted } else { IndexTrust::Unverified };
+            resume_from_index(segment, file, index, trust, trusted_end, segment_file.size);
         }
     }
 }
 
 /// Writes a part of a file again. After a failed sync and a restart, the page cache may hold data
 /// as clean that never reached the disk, and the next sync would skip it.
-fn rewrite(file: &dyn File, mut from: u32, to: u32) -> std::io::Result<()> {
-    let mut bytes = vec![0; to_usize((to - from).min(REWRITTEN_AT_ONCE))];
-    while from < to {
-        let len = (to - from).min(REWRITTEN_AT_ONCE);
-        let part = bytes.get_mut(..to_usize(len)).unwrap_or_default();
-        file.read_exact_at(part, u64::from(from))?;
-        file.write_all_at(&[IoSlice::new(part)], u64::from(from))?;
-        from += len;
+fn rewrite_in_place(file: &dyn File, mut position: u32, end_position: u32) -> std::io::Result<()> {
+    let mut bytes = vec![0; to_usize((end_position - position).min(REWRITE_STEP_BYTES))];
+    while position < end_position {
+        let len = (end_position - position).min(REWRITE_STEP_BYTES);
+        let chunk = bytes.get_mut(..to_usize(len)).unwrap_or_default();
+        file.read_exact_at(chunk, u64::from(position))?;
+        file.write_all_at(&[IoSlice::new(chunk)], u64::from(position))?;
+        position += len;
     }
     Ok(())
 }

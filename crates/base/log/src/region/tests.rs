@@ -72,7 +72,7 @@ fn new_batches_that_another_reader_has_loaded_from_the_disk_are_verified() {
     let (bench, size) = filled();
     flip(&bench, 2 * size + 5_000);
     let segment = bench.log.segments.load()[0].clone();
-    let file = segment.file(&*bench.log.env.disk, &bench.log.warm).unwrap();
+    let file = segment.file(&*bench.log.env.disk, &bench.log.segment_cache).unwrap();
     file.read_exact_at(&mut vec![0; BATCHES * size], 0).unwrap();
     expect_damage_only_at_two(&bench);
 }

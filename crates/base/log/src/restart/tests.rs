@@ -110,7 +110,7 @@ fn lack_at(nth: u64, is_shifted: bool, crashes: bool, limit: fn(&Sim)) -> &'stat
     let bench = bench();
     if is_shifted {
         // Now another one of the commits needs the next file of the journal.
-        bench.log.persist_marks().unwrap();
+        bench.log.persist_checkpoint_offsets().unwrap();
     }
 
     let sim = bench.sim.clone();

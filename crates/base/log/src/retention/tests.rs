@@ -154,7 +154,7 @@ fn the_newest_record_does_not_keep_a_trimmed_segment_for_ever() {
     for count in [1_500, 1] {
         (0..count).for_each(|_| append(&bench.log, bench.now()));
         bench.log.advance_log_start(bench.log.log_end() - 1).unwrap();
-        assert!(bench.log.has_deletable());
+        assert!(bench.log.has_retention_work());
         bench.log.apply_retention().unwrap();
     }
     assert!(bench.log.size_bytes() < 1_000, "{} bytes", bench.log.size_bytes());
@@ -167,14 +167,15 @@ fn a_record_that_arrives_during_retention_stays() {
         let log = &bench.log;
         bench.append(&["consumed"]);
         log.advance_log_start(log.log_end()).unwrap();
-        let deletable = log.deletable(&config(), log.log_end()).unwrap().unwrap();
+        let deletable = log.find_deletable_prefix(&config(), log.log_end()).unwrap().unwrap();
 
         bench.append(&["new"]);
         if is_rolled_meanwhile {
             log.roll(&mut log.writer.lock(), log.log_end()).unwrap();
         }
 
-        log.delete_segments(deletable.end, &config(), &mut RetentionReport::default()).unwrap();
+        log.delete_segments(deletable.end_offset, &config(), &mut RetentionReport::default())
+            .unwrap();
         assert_eq!(bench.values(), ["new"], "rolled: {is_rolled_meanwhile}");
     }
 }

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use records::{BatchBuilder, Codec, LeaderEpoch, Offset};
 
-use super::{SEALED_BYTES_MIN, SEALED_BYTES_MIN_WHEN_SHORT};
-use crate::pace::FullSpeed;
+use super::{EARLY_ROLL_BYTES_MIN, LOW_SPACE_ROLL_BYTES_MIN};
 use crate::testing::Bench;
+use crate::throttle::FullSpeed;
 use crate::{
     Candidate, Cleaner, CleanerOutcome, Cleanup, CompactionConfig, Log, LogConfig, Origin,
 };
@@ -47,7 +47,7 @@ fn a_log_with_few_keys_stays_small() {
         largest = largest.max(bench.log.size_bytes());
     }
 
-    assert!(largest < 2 * SEALED_BYTES_MIN, "{largest} bytes");
+    assert!(largest < 2 * EARLY_ROLL_BYTES_MIN, "{largest} bytes");
     assert!(runs > 10, "{runs} runs");
     let kept = bench.log.read(Offset(0), Offset::MAX, usize::MAX, true).unwrap().load().unwrap();
     for key in 995..1000 {
@@ -90,7 +90,7 @@ fn other_logs_are_sealed_early_only_on_a_full_disk() {
     let bench = Bench::new(LogConfig { min_cleanable_dirty_ratio: 0.9, ..config() });
     let cleaner = Cleaner::open(&bench.sim.env(), &bench.dir);
     (0..100).for_each(|n| put(&bench, n % 5));
-    assert!(bench.log.size_bytes() > 2 * SEALED_BYTES_MIN);
+    assert!(bench.log.size_bytes() > 2 * EARLY_ROLL_BYTES_MIN);
     assert!(!clean(&cleaner, &bench.log, false));
 
     bench.dir.set_reserve(Some(1 << 20));
@@ -98,8 +98,8 @@ fn other_logs_are_sealed_early_only_on_a_full_disk() {
     bench.dir.measure_space();
     assert!(bench.dir.is_full());
     assert!(clean(&cleaner, &bench.log, false));
-    assert!(bench.log.size_bytes() < SEALED_BYTES_MIN);
-    assert!(bench.log.size_bytes() > SEALED_BYTES_MIN_WHEN_SHORT);
+    assert!(bench.log.size_bytes() < EARLY_ROLL_BYTES_MIN);
+    assert!(bench.log.size_bytes() > LOW_SPACE_ROLL_BYTES_MIN);
 }
 
 /// Each further segment after the start of an open transaction would be one more file, without any

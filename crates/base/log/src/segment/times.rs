@@ -8,23 +8,24 @@ use env::{Disk, File};
 use parking_lot::Mutex;
 use records::{BatchHeader, Offset, Timestamp};
 
-use super::{BatchSummary, Extent, MaxTimestamp, Segment, SegmentCache, is_time};
+use super::{BatchSummary, MaxTimestamp, Segment, SegmentCache, SegmentEnd, is_valid_timestamp};
 use crate::error::LogError;
-use crate::index::{Index, OffsetEntry, TimeEntry, relative};
+use crate::index::{OffsetEntry, SegmentIndex, TimeEntry, to_relative_offset};
 use crate::walk::WalkError;
 
 /// The last entry of a time index, which claims that no batch of the segment is newer. [`Segment::confirms`] checks it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct NewestEntry {
+pub(crate) struct LastTimeEntry {
     entry: Option<TimeEntry>,
     /// Where a walk to that batch starts.
     hint: Option<OffsetEntry>,
 }
 
-impl NewestEntry {
-    pub fn of(index: &Index) -> NewestEntry {
+impl LastTimeEntry {
+    #[deprecated = "RN:pub:5599668:of:from_index"]
+    pub fn of(index: &SegmentIndex) -> LastTimeEntry {
         let entry = index.times.last().copied();
-        NewestEntry { entry, hint: entry.and_then(|entry| index.entry_at(entry.relative)) }
+        LastTimeEntry { entry, hint: entry.and_then(|entry| index.entry_at(entry.relative)) }
     }
 }
 
@@ -32,89 +33,92 @@ impl Segment {
     /// The time from which retention and compaction count the segment's age: the timestamp of its
     /// newest record. If the records have no timestamp, or one before 1970, which some producers
     /// send instead of none, this is the time of the last write to the file.
+    #[deprecated = "RN:pub:7039554:newest:largest_timestamp"]
     pub fn newest(
         &self,
         disk: &dyn Disk,
-        warm: &Mutex<SegmentCache>,
+        cache: &Mutex<SegmentCache>,
     ) -> Result<Timestamp, LogError> {
-        if let Some(max) = self.max_timestamp(disk, warm)?
-            && is_time(max.timestamp)
+        if let Some(max) = self.max_timestamp(disk, cache)?
+            && is_valid_timestamp(max.timestamp)
         {
             return Ok(max.timestamp);
         }
-        self.modified(disk, warm)
+        self.modified(disk, cache)
     }
 
     /// The time of the last write to the file.
+    #[deprecated = "RN:pub:3184581:modified:last_modified"]
     pub fn modified(
         &self,
         disk: &dyn Disk,
-        warm: &Mutex<SegmentCache>,
+        cache: &Mutex<SegmentCache>,
     ) -> Result<Timestamp, LogError> {
-        let modified = self.file(disk, warm)?.modified_ms();
+        let modified = self.file(disk, cache)?.modified_ms();
         modified.map(Timestamp).map_err(|error| LogError::io(&self.path(), "read", error))
     }
 
-    /// The greatest timestamp of the segment.
+    /// The greatest timestamp of the segment, or `None` if no record has one. For a sealed segment, takes it from the time index once, and caches it. That file has no checksum, so if the batches contradict it, all of them are read.
     pub fn max_timestamp(
         &self,
         disk: &dyn Disk,
-        warm: &Mutex<SegmentCache>,
+        cache: &Mutex<SegmentCache>,
     ) -> Result<Option<MaxTimestamp>, LogError> {
-        if let Some(max) = self.state.read().max {
+        if let Some(max) = self.state.read().max_timestamp {
             return Ok(max);
         }
 
-        let newest = self.with_index(disk, warm, NewestEntry::of)?;
-        let claimed = newest.entry.map(|entry| MaxTimestamp {
+        let last_entry = self.with_index(disk, cache, LastTimeEntry::of)?;
+        let indexed_max = last_entry.entry.map(|entry| MaxTimestamp {
             timestamp: entry.timestamp,
             offset: self.base.plus(i64::from(entry.relative)),
         });
-        let file = self.file(disk, warm)?;
-        let Extent { size, next } = self.extent();
-        let checked = self.confirms(&*file, newest, next, size).and_then(|is_right| {
-            if is_right { Ok(claimed) } else { self.max_of_batches(&*file, size) }
-        });
-        let max = match checked.map_err(|error| self.fault(error, self.base)) {
-            // The newest batch may be among those that are quarantined.
+        let file = self.file(disk, cache)?;
+        let SegmentEnd { size, next: next_offset } = self.extent();
+        let verified_max =
+            self.confirms(&*file, last_entry, next_offset, size).and_then(|is_confirmed| {
+                if is_confirmed { Ok(indexed_max) } else { self.scan_max_timestamp(&*file, size) }
+            });
+        let max = match verified_max.map_err(|error| self.fault(error, self.base)) {
+            // The newest batch may be in a damaged range, which the check has skipped.
             Ok(max) if self.has_holes() => {
-                claimed.into_iter().chain(max).max_by_key(|max| max.timestamp)
+                indexed_max.into_iter().chain(max).max_by_key(|max| max.timestamp)
             }
             Ok(max) => max,
             // If the batches are damaged, trust the index. An error would keep the segment from ever expiring.
-            Err(LogError::Damaged { .. }) => claimed,
+            Err(LogError::Damaged { .. }) => indexed_max,
             Err(error) => return Err(error),
         };
-        self.state.write().max = Some(max);
+        self.state.write().max_timestamp = Some(max);
         Ok(max)
     }
 
-    /// Whether the batches confirm the last entry of the time index: the batch that it names has its timestamp, and no later one is
-    /// newer. Looks only at batches that begin before `end`, in the first `size` bytes.
+    /// Whether the batches confirm the last entry of the time index, which has no checksum: the batch that it names has its timestamp, and no later one is newer. Looks only at batches that begin before the offset `end`, in the first `size` bytes.
+    #[deprecated = "RN:pub:5308902:confirms:confirms_time_entry"]
     pub fn confirms(
         &self,
         file: &dyn File,
-        NewestEntry { entry, hint }: NewestEntry,
+        LastTimeEntry { entry, hint }: LastTimeEntry,
         end: Offset,
         size: u32,
     ) -> Result<bool, WalkError> {
-        let named = self.base.plus(entry.map_or(0, |entry| i64::from(entry.relative)));
-        let claimed = entry.map(|entry| entry.timestamp);
+        let entry_offset = self.base.plus(entry.map_or(0, |entry| i64::from(entry.relative)));
+        let entry_timestamp = entry.map(|entry| entry.timestamp);
         let mut is_found = entry.is_none();
         let mut walk = self.headers_hinted(file, hint, 0, size);
         while let Some((_, header)) = walk.next()?.filter(|(_, header)| header.base_offset < end) {
             let timestamp = timestamp_of(&header);
-            if timestamp > claimed {
+            if timestamp > entry_timestamp {
                 return Ok(false);
             }
-            is_found |= timestamp == claimed && has(&header, named);
+            is_found |= timestamp == entry_timestamp && contains_offset(&header, entry_offset);
         }
         Ok(is_found)
     }
 
     /// Finds the greatest timestamp by reading all batches in the first `size` bytes. Verifies their checksums too, because a damaged
     /// header can also be what contradicts the index.
-    fn max_of_batches(
+    fn scan_max_timestamp(
         &self,
         file: &dyn File,
         size: u32,
@@ -131,46 +135,47 @@ impl Segment {
         Ok(max)
     }
 
-    /// The offset at which a search for timestamps of at least `timestamp` can start.
+    /// The offset at which a search for timestamps of at least `timestamp` can start. The time index has no checksum, so its entry is used only if the batch that it names agrees. Otherwise this is the segment's base offset.
+    #[deprecated = "RN:pub:4872009:offset_of_time:search_start_for_timestamp"]
     pub fn offset_of_time(
         &self,
         disk: &dyn Disk,
-        warm: &Mutex<SegmentCache>,
+        cache: &Mutex<SegmentCache>,
         timestamp: Timestamp,
     ) -> Result<Offset, LogError> {
-        let entry = self.with_index(disk, warm, |index| index.time_before(timestamp))?;
+        let entry = self.with_index(disk, cache, |index| index.time_before(timestamp))?;
         let Some(entry) = entry else { return Ok(self.base) };
-        let named = self.base.plus(i64::from(entry.relative));
-        let is_right = self
-            .header_at(disk, warm, named)?
-            .is_some_and(|header| header.max_timestamp == entry.timestamp && has(&header, named));
-        Ok(if is_right { named } else { self.base })
+        let entry_offset = self.base.plus(i64::from(entry.relative));
+        let is_confirmed = self.header_at(disk, cache, entry_offset)?.is_some_and(|header| {
+            header.max_timestamp == entry.timestamp && contains_offset(&header, entry_offset)
+        });
+        Ok(if is_confirmed { entry_offset } else { self.base })
     }
 
     /// The header of the first batch whose last offset is not below `offset`.
     pub fn header_at(
         &self,
         disk: &dyn Disk,
-        warm: &Mutex<SegmentCache>,
+        cache: &Mutex<SegmentCache>,
         offset: Offset,
     ) -> Result<Option<BatchHeader>, LogError> {
-        self.find_header(disk, warm, offset, |_| true)
+        self.find_header(disk, cache, offset, |_| true)
     }
 
-    /// The first header that is `wanted` among the batches whose last offset is not below `from`.
+    /// The first header that passes `is_match` among the batches whose last offset is not below `from`.
     pub fn find_header(
         &self,
         disk: &dyn Disk,
-        warm: &Mutex<SegmentCache>,
+        cache: &Mutex<SegmentCache>,
         from: Offset,
-        wanted: impl Fn(&BatchHeader) -> bool,
+        is_match: impl Fn(&BatchHeader) -> bool,
     ) -> Result<Option<BatchHeader>, LogError> {
-        let file = self.file(disk, warm)?;
-        let hint =
-            self.with_index(disk, warm, |index| index.entry_at(relative(self.base, from)))?;
+        let file = self.file(disk, cache)?;
+        let hint = self
+            .with_index(disk, cache, |index| index.entry_at(to_relative_offset(self.base, from)))?;
         let mut walk = self.headers_hinted(&*file, hint, 0, self.extent().size);
         while let Some((_, header)) = walk.next().map_err(|error| self.fault(error, from))? {
-            if header.last_offset() >= from && wanted(&header) {
+            if header.last_offset() >= from && is_match(&header) {
                 return Ok(Some(header));
             }
         }
@@ -184,6 +189,6 @@ fn timestamp_of(header: &BatchHeader) -> Option<Timestamp> {
 
 /// Whether `offset` is anywhere in the batch. Some versions of Kafka put the offset of the newest record into the time index, and not
 /// the last one of its batch.
-fn has(header: &BatchHeader, offset: Offset) -> bool {
+fn contains_offset(header: &BatchHeader, offset: Offset) -> bool {
     (header.base_offset..header.next_offset()).contains(&offset)
 }

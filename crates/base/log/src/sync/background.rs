@@ -18,19 +18,19 @@ use env::scheduler::limit;
 use env::thread::Condvar;
 use parking_lot::Mutex;
 
-use crate::journal::JournalLevel;
+use crate::journal::JournalUsage;
 use crate::log::Log;
 use crate::log_dir::LogDir;
-use crate::log_dir::close::{WRITTEN_BACK_BYTES_MIN, WRITTEN_BACK_LOGS_MAX};
+use crate::log_dir::close::{WRITE_BACK_BYTES_MIN, WRITE_BACK_LOGS_MAX};
 
 /// The growth of the journal after which one log is written back. Such a stretch of the journal is called a *piece*.
-const PIECE_BYTES: u64 = 256 << 10;
+const WRITE_BACK_INTERVAL_BYTES: u64 = 256 << 10;
 
-/// A checkpoint is due when the journal holds `PIECE_BYTES` for each open log, and `CHECKPOINT_AT_CATALOGUES` times the size of the
+/// A checkpoint is due when the journal holds `WRITE_BACK_INTERVAL_BYTES` for each open log, and `CHECKPOINT_CATALOGUE_FACTOR` times the size of the
 /// catalogue, within these bounds.
 const CHECKPOINT_AT_BYTES_MIN: u64 = 32 << 20;
 const CHECKPOINT_AT_BYTES_MAX: u64 = 192 << 20;
-const CHECKPOINT_AT_CATALOGUES: u64 = 64;
+const CHECKPOINT_CATALOGUE_FACTOR: u64 = 64;
 
 /// When the journal holds this much, nothing is committed until a checkpoint is done.
 const JOURNAL_BYTES_MAX: u64 = 1 << 30;
@@ -43,43 +43,43 @@ const WRITE_BEHIND_BYTES_PER_LOG: u64 = 16 << 10;
 
 /// Passes tasks from the committers to the background thread.
 #[derive(Debug, Default)]
-pub(super) struct Background {
-    due: Mutex<PendingTasks>,
+pub(super) struct BackgroundWorker {
+    pending: Mutex<PendingTasks>,
     changed: Condvar,
     /// The last checkpoint failed, which was logged.
-    failing: AtomicBool,
+    is_checkpoint_failing: AtomicBool,
 }
 
 #[derive(Debug, Default)]
 struct PendingTasks {
-    tasks: Tasks,
+    tasks: BackgroundTasks,
     /// A checkpoint is running. The journal stays large until it is done, and that must not request another one.
     is_checkpointing: bool,
-    stopping: bool,
+    is_stopping: bool,
 }
 
 #[derive(Debug, Default)]
-struct Tasks {
-    fill: bool,
+struct BackgroundTasks {
+    zero_fill: bool,
     write_back: Option<Weak<Log>>,
-    write_behind: bool,
+    flush_page_cache: bool,
     checkpoint: bool,
 }
 
 /// Tracks the current piece of the journal from one commit to the next, to choose the log that is written back after it.
 #[derive(Debug, Default)]
 pub(super) struct WriteBackTracker {
-    /// The value of [`JournalLevel::written`] when the piece began.
-    from: u64,
+    /// The value of [`JournalUsage::written`] when the piece began.
+    interval_start: u64,
     /// The log with the most bytes that only the journal has made durable, and how many those are.
     fullest_log: Weak<Log>,
     fullest_bytes: u64,
     /// The bytes of earlier pieces that had no log to write back, since the file system was synced.
-    spread: u64,
+    scattered_bytes: u64,
 }
 
 impl WriteBackTracker {
-    /// Notes a log of the last commit.
+    /// Considers a log of the last commit as the next one to write back.
     pub fn add(&mut self, log: &Arc<Log>) {
         let bytes = log.journaled_bytes();
         if bytes > self.fullest_bytes {
@@ -88,95 +88,103 @@ impl WriteBackTracker {
         }
     }
 
-    /// Begins the next piece if this one is complete. Returns the tasks that this makes due.
-    fn complete(&mut self, dir: &LogDir, level: JournalLevel) -> Tasks {
-        let mut tasks = Tasks { fill: level.is_short, ..Tasks::default() };
-        let checkpoint_bytes_min = limit(CHECKPOINT_AT_BYTES_MIN, PIECE_BYTES);
-        if level.written - self.from < PIECE_BYTES && level.held <= checkpoint_bytes_min {
+    /// Decides which background tasks the growth of the write-ahead journal makes due. After each interval of growth, the log with the most unsynced bytes is written back (synced), or the whole page cache once enough bytes were scattered over many logs. A checkpoint is due when the journal is large for the number of open logs and the size of the catalogue file, which each checkpoint rewrites.
+    fn due_tasks(&mut self, dir: &LogDir, usage: JournalUsage) -> BackgroundTasks {
+        let mut tasks = BackgroundTasks { zero_fill: usage.is_short, ..BackgroundTasks::default() };
+        let checkpoint_bytes_min = limit(CHECKPOINT_AT_BYTES_MIN, WRITE_BACK_INTERVAL_BYTES);
+        if usage.written - self.interval_start < WRITE_BACK_INTERVAL_BYTES
+            && usage.held <= checkpoint_bytes_min
+        {
             return tasks;
         }
 
-        let logs = dir.open_count() as u64;
-        let catalogue = dir.catalogue_len() as u64;
-        let worthwhile = (logs * PIECE_BYTES).max(catalogue * CHECKPOINT_AT_CATALOGUES);
-        tasks.checkpoint = level.held
-            > worthwhile
+        let open_logs = dir.open_count() as u64;
+        let catalogue_bytes = dir.catalogue_len() as u64;
+        let checkpoint_threshold = (open_logs * WRITE_BACK_INTERVAL_BYTES)
+            .max(catalogue_bytes * CHECKPOINT_CATALOGUE_FACTOR);
+        tasks.checkpoint = usage.held
+            > checkpoint_threshold
                 .clamp(checkpoint_bytes_min, limit(CHECKPOINT_AT_BYTES_MAX, checkpoint_bytes_min));
 
-        if level.written - self.from >= PIECE_BYTES {
-            let bytes = level.written - std::mem::replace(&mut self.from, level.written);
-            let fullest = std::mem::take(&mut self.fullest_bytes);
+        if usage.written - self.interval_start >= WRITE_BACK_INTERVAL_BYTES {
+            let interval_bytes = usage.written - self.interval_start;
+            self.interval_start = usage.written;
+            let fullest_bytes = std::mem::take(&mut self.fullest_bytes);
             let log = std::mem::take(&mut self.fullest_log);
 
-            // Many logs that grow evenly are all worth a sync in the end, but one such sync per piece would write far less than the
-            // journal has received.
-            let keeps_up = 2 * fullest >= bytes || dir.open_count() <= WRITTEN_BACK_LOGS_MAX;
-            if fullest >= WRITTEN_BACK_BYTES_MIN && keeps_up {
+            // Many logs that grow evenly are all worth a sync in the end, but one such sync per interval would write far less than the journal has received.
+            let keeps_up =
+                2 * fullest_bytes >= interval_bytes || dir.open_count() <= WRITE_BACK_LOGS_MAX;
+            if fullest_bytes >= WRITE_BACK_BYTES_MIN && keeps_up {
                 tasks.write_back = Some(log);
-                // The write-back of a busy log also covers its bytes from earlier pieces, which were counted as spread.
-                self.spread = self.spread.saturating_sub(fullest.saturating_sub(bytes));
+                // The write-back of a busy log also covers its bytes from earlier intervals, which were counted as scattered.
+                self.scattered_bytes = self
+                    .scattered_bytes
+                    .saturating_sub(fullest_bytes.saturating_sub(interval_bytes));
             } else {
-                self.spread += bytes;
+                self.scattered_bytes += interval_bytes;
             }
 
-            tasks.write_behind =
-                self.spread > WRITE_BEHIND_BYTES.max(logs * WRITE_BEHIND_BYTES_PER_LOG);
+            tasks.flush_page_cache = self.scattered_bytes
+                > WRITE_BEHIND_BYTES.max(open_logs * WRITE_BEHIND_BYTES_PER_LOG);
         }
 
-        if tasks.checkpoint || tasks.write_behind {
-            self.spread = 0;
+        if tasks.checkpoint || tasks.flush_page_cache {
+            self.scattered_bytes = 0;
         }
         tasks
     }
 }
 
-impl Tasks {
+impl BackgroundTasks {
     fn is_empty(&self) -> bool {
-        !self.fill && self.write_back.is_none() && !self.write_behind && !self.checkpoint
+        !self.zero_fill && self.write_back.is_none() && !self.flush_page_cache && !self.checkpoint
     }
 }
 
-impl Background {
-    /// Schedules the background tasks that are due after the last commit. Makes a checkpoint on the caller's thread if the journal is
-    /// at its limit.
-    pub fn note_commit(&self, dir: &LogDir, piece: &mut WriteBackTracker) {
-        let level = dir.journal_level();
-        if level.held > JOURNAL_BYTES_MAX {
+impl BackgroundWorker {
+    /// Schedules the background tasks that are due after a commit of the write-ahead journal. If the journal is at its size limit, makes a checkpoint on the caller's thread instead, which holds back further commits.
+    #[deprecated = "RN:pub:2506777:note_commit:schedule_after_commit"]
+    pub fn note_commit(&self, dir: &LogDir, tracker: &mut WriteBackTracker) {
+        let usage = dir.journal_usage();
+        if usage.held > JOURNAL_BYTES_MAX {
             return self.make_checkpoint(dir);
         }
 
-        let Tasks { fill, write_back, write_behind, checkpoint } = piece.complete(dir, level);
-        let mut due = self.due.lock();
-        let PendingTasks { tasks, is_checkpointing, .. } = &mut *due;
-        tasks.fill |= fill;
+        let BackgroundTasks { zero_fill, write_back, flush_page_cache, checkpoint } =
+            tracker.due_tasks(dir, usage);
+        let mut pending = self.pending.lock();
+        let PendingTasks { tasks, is_checkpointing, .. } = &mut *pending;
+        tasks.zero_fill |= zero_fill;
         tasks.write_back = write_back.or(tasks.write_back.take());
-        tasks.write_behind |= write_behind;
+        tasks.flush_page_cache |= flush_page_cache;
+        // The journal stays large until a running checkpoint is done, which must not request another one.
         tasks.checkpoint |= checkpoint && !*is_checkpointing;
         if !tasks.is_empty() {
             self.changed.notify_one();
         }
     }
 
-    /// Does what is due, until [`Background::stop`].
+    /// Runs the background thread until [`BackgroundWorker::stop`]. It preallocates the write-ahead journal with zeros, syncs logs ahead of a checkpoint, and makes checkpoints, as the commits request.
     pub fn run(&self, dir: &LogDir) {
         loop {
-            let mut due = self.due.lock();
-            due.is_checkpointing = false;
-            while due.tasks.is_empty() && !due.stopping {
-                self.changed.wait(&mut due);
+            let mut pending = self.pending.lock();
+            pending.is_checkpointing = false;
+            while pending.tasks.is_empty() && !pending.is_stopping {
+                self.changed.wait(&mut pending);
             }
 
-            if due.stopping {
+            if pending.is_stopping {
                 return;
             }
 
-            let tasks = std::mem::take(&mut due.tasks);
-            due.is_checkpointing = tasks.checkpoint;
-            drop(due);
+            let tasks = std::mem::take(&mut pending.tasks);
+            pending.is_checkpointing = tasks.checkpoint;
+            drop(pending);
 
-            if tasks.fill {
-                // If this fails, the log directory is fenced, which was logged.
-                let _ = dir.fill_journal_ahead();
+            if tasks.zero_fill {
+                // If this fails, the log directory takes no more writes, which was logged.
+                let _ = dir.zero_fill_journal();
             }
             if let Some(log) = tasks.write_back.as_ref().and_then(Weak::upgrade) {
                 dir.write_back(&log);
@@ -184,8 +192,8 @@ impl Background {
 
             if tasks.checkpoint {
                 self.make_checkpoint(dir);
-            } else if tasks.write_behind
-                && let Err(error) = dir.write_behind()
+            } else if tasks.flush_page_cache
+                && let Err(error) = dir.flush_page_cache()
             {
                 tracing::debug!(%error, "the file system was not synced ahead of a checkpoint");
             }
@@ -193,15 +201,17 @@ impl Background {
     }
 
     pub fn stop(&self) {
-        self.due.lock().stopping = true;
+        self.pending.lock().is_stopping = true;
         self.changed.notify_all();
     }
 
-    /// Makes a checkpoint. Logs the first of a series of failures as an error, and the success that ends it.
+    /// Makes a checkpoint: syncs all logs and stores their recovery points, so that the journal's files can be reused. Logs the first of a series of failures as an error, and the success that ends it.
     pub fn make_checkpoint(&self, dir: &LogDir) {
-        match dir.checkpoint() {
+        let result = dir.checkpoint();
+        let was_failing = self.is_checkpoint_failing.swap(result.is_err(), Ordering::AcqRel);
+        match result {
             Ok(()) => {
-                if self.failing.swap(false, Ordering::AcqRel) {
+                if was_failing {
                     tracing::info!(
                         dir = %dir.path().display(),
                         "checkpoints succeed again, and the journal's files can be reused"
@@ -209,7 +219,7 @@ impl Background {
                 }
             }
             // While the journal is large, every commit tries again. One ERROR line is enough.
-            Err(error) if self.failing.swap(true, Ordering::AcqRel) => {
+            Err(error) if was_failing => {
                 tracing::debug!(%error, "another checkpoint failed");
             }
             Err(error) => tracing::error!(
@@ -242,9 +252,9 @@ mod tests {
             produce(log, &batch, records::LeaderEpoch(0)).unwrap();
             log.commit().unwrap();
             piece.add(log);
-            let tasks = piece.complete(&bench.dir, bench.dir.journal_level());
-            whole += usize::from(tasks.write_behind);
-            if let Some(log) = tasks.write_back.and_then(|it| it.upgrade()) {
+            let tasks = piece.due_tasks(&bench.dir, bench.dir.journal_usage());
+            whole += usize::from(tasks.flush_page_cache);
+            if let Some(log) = tasks.write_back.and_then(|log| log.upgrade()) {
                 pieces.push(log.journaled_bytes());
                 bench.dir.write_back(&log);
                 assert_eq!((log.synced_end(), log.journaled_bytes()), (log.log_end(), 0));
@@ -258,7 +268,7 @@ mod tests {
         let (pieces, whole) = write(12, 12, 16_000, 8 << 20);
         assert_eq!(whole, 0, "the file system is not synced");
         assert!((25..=32).contains(&pieces.len()), "{pieces:?}");
-        assert!(pieces.iter().all(|it| *it < 2 * PIECE_BYTES), "{pieces:?}");
+        assert!(pieces.iter().all(|bytes| *bytes < 2 * WRITE_BACK_INTERVAL_BYTES), "{pieces:?}");
     }
 
     #[test]
@@ -277,7 +287,7 @@ mod tests {
         let bench = Bench::new(LogConfig::default());
         let is_due = |held| {
             WriteBackTracker::default()
-                .complete(&bench.dir, JournalLevel { held, written: 0, is_short: false })
+                .due_tasks(&bench.dir, JournalUsage { held, written: 0, is_short: false })
                 .checkpoint
         };
         assert_eq!(

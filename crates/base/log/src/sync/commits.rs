@@ -1,7 +1,6 @@
 //! The logs that wait for a commit of the journal, and when the next commit begins.
 //!
-//! A commit begins at once if none is under way. On a slow disk, further ones begin at even intervals. Without these, a
-//! burst would start all of them together, and the next append would wait for a whole sync.
+//! A commit begins at once if none is in flight. On a slow disk, further ones begin at even intervals. Without these, a burst would start all of them together, and the next append would wait for a whole sync.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,97 +9,101 @@ use env::Clock;
 use env::thread::Condvar;
 use parking_lot::Mutex;
 
-use crate::journal::COMMITS_AT_ONCE;
+use crate::journal::COMMITS_IN_FLIGHT_MAX;
 use crate::log::Log;
 
 /// The shortest interval between overlapping commits. Each costs CPU time and an operation of the disk, and network volumes allow only
 /// a few thousand a second.
 const INTERVAL_MIN: Duration = Duration::from_micros(500);
 /// Commits overlap only if they take at least this long.
-const OVERLAP_FROM: Duration = Duration::from_micros(750);
+const OVERLAP_COMMIT_TIME_MIN: Duration = Duration::from_micros(750);
 
 /// The queue of logs that wait for a commit of the journal. It also decides when the next commit may begin.
 #[derive(Debug, Default)]
-pub(super) struct Commits {
-    state: Mutex<State>,
-    called: Condvar,
+pub(super) struct CommitQueue {
+    state: Mutex<CommitQueueState>,
+    wakeup: Condvar,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct CommitQueueState {
     logs: Vec<Arc<Log>>,
-    under_way: usize,
+    in_flight: usize,
     /// The interval between the beginnings of overlapping commits. `None` on a quick disk, where they do not overlap.
     interval: Option<Duration>,
-    began_at: Duration,
+    last_started_at: Duration,
     /// A committer is awake or has a timer, and will look at `logs` without another notification.
-    is_called: bool,
+    is_committer_awake: bool,
     is_stopping: bool,
 }
 
-impl State {
-    /// The time until the next commit may begin. `None` if it has to wait for a log, or for the end of a commit.
-    fn wait(&self, clock: &dyn Clock) -> Option<Duration> {
+impl CommitQueueState {
+    /// The time until the next commit of the journal may begin: at once if none is in flight, and otherwise at even intervals on a slow disk. `None` if it has to wait for a queued log, or for the end of a commit.
+    fn time_until_commit(&self, clock: &dyn Clock) -> Option<Duration> {
         if self.logs.is_empty() {
             return None;
         }
-        if self.under_way == 0 || self.is_stopping {
+        if self.in_flight == 0 || self.is_stopping {
             return Some(Duration::ZERO);
         }
-        Some((self.began_at + self.interval?).saturating_sub(clock.monotonic()))
+        Some((self.last_started_at + self.interval?).saturating_sub(clock.monotonic()))
     }
 }
 
-impl Commits {
-    /// Adds a log. [`Commits::wake`] has to follow.
+impl CommitQueue {
+    /// Adds a log. [`CommitQueue::wake`] has to follow.
     pub fn push(&self, log: Arc<Log>) {
         self.state.lock().logs.push(log);
     }
 
-    /// Wakes a committer, if one has something to do.
+    /// Wakes a thread to commit the journal, if logs are queued, a commit may begin, and no thread is already about to look.
     pub fn wake(&self) {
         let mut state = self.state.lock();
-        let may_begin = state.under_way == 0 || state.interval.is_some();
-        if may_begin && !state.is_called && !state.logs.is_empty() {
-            state.is_called = true;
+        let may_begin = state.in_flight == 0 || state.interval.is_some();
+        if may_begin && !state.is_committer_awake && !state.logs.is_empty() {
+            state.is_committer_awake = true;
             drop(state);
-            self.called.notify_one();
+            self.wakeup.notify_one();
         }
     }
 
-    /// Waits until a commit may begin, and takes its logs. Returns `None` once the queue is stopped and empty.
+    /// Waits until a commit of the journal may begin, and takes the logs that wait for it. Returns `None` once the queue is stopped and empty.
+    #[deprecated = "RN:pub:2232119:begin:wait_for_commit"]
     pub fn begin(&self, clock: &dyn Clock) -> Option<Vec<Arc<Log>>> {
         let mut state = self.state.lock();
         loop {
-            let wait = state.wait(clock);
-            state.is_called = wait.is_some_and(|time| !time.is_zero());
-            match wait {
+            let delay = state.time_until_commit(clock);
+            // A thread that sleeps with a timer looks at the queue again without a notification.
+            state.is_committer_awake = delay.is_some_and(|duration| !duration.is_zero());
+            match delay {
                 Some(Duration::ZERO) => break,
-                Some(time) => self.called.wait_for(&mut state, time),
+                Some(duration) => self.wakeup.wait_for(&mut state, duration),
                 None if state.is_stopping => return None,
-                None => self.called.wait(&mut state),
+                None => self.wakeup.wait(&mut state),
             }
         }
 
-        state.under_way += 1;
+        state.in_flight += 1;
         if state.interval.is_some() {
-            state.began_at = clock.monotonic();
+            state.last_started_at = clock.monotonic();
         }
         Some(std::mem::take(&mut state.logs))
     }
 
-    /// Ends a commit. The caller has to call [`Commits::begin`] next. Returns whether commits of this length overlap.
+    /// Records the end of a commit of the journal, and sets from `commit_time` the interval at which further commits may overlap. Returns whether the disk is slow enough for that. The caller has to call [`CommitQueue::begin`] next.
+    #[deprecated = "RN:pub:9626411:end:finish_commit"]
     pub fn end(&self, commit_time: Duration) -> bool {
         let mut state = self.state.lock();
-        state.under_way -= 1;
-        state.interval = (commit_time >= OVERLAP_FROM)
-            .then(|| INTERVAL_MIN.max(commit_time / u32::try_from(COMMITS_AT_ONCE).unwrap_or(1)));
+        state.in_flight -= 1;
+        state.interval = (commit_time >= OVERLAP_COMMIT_TIME_MIN).then(|| {
+            INTERVAL_MIN.max(commit_time / u32::try_from(COMMITS_IN_FLIGHT_MAX).unwrap_or(1))
+        });
         state.interval.is_some()
     }
 
     pub fn stop(&self) {
         self.state.lock().is_stopping = true;
-        self.called.notify_all();
+        self.wakeup.notify_all();
     }
 }
 
@@ -115,17 +118,24 @@ mod tests {
         let bench = Bench::new(LogConfig::default());
         let clock = &*bench.sim.clock;
         for (commit_us, wait_us) in [(200, None), (1_000, Some(500)), (20_000, Some(2_500))] {
-            let commits = Commits::default();
+            let commits = CommitQueue::default();
             commits.push(bench.log.clone());
             commits.begin(clock);
             commits.end(Duration::from_micros(commit_us));
 
             commits.push(bench.log.clone());
-            assert_eq!(commits.state.lock().wait(clock), Some(Duration::ZERO), "the disk is idle");
+            assert_eq!(
+                commits.state.lock().time_until_commit(clock),
+                Some(Duration::ZERO),
+                "the disk is idle"
+            );
             commits.begin(clock);
 
             commits.push(bench.log.clone());
-            assert_eq!(commits.state.lock().wait(clock), wait_us.map(Duration::from_micros));
+            assert_eq!(
+                commits.state.lock().time_until_commit(clock),
+                wait_us.map(Duration::from_micros)
+            );
         }
     }
 }

@@ -10,46 +10,47 @@ use crate::log::Log;
 
 /// A queue of logs that wait to be synced.
 #[derive(Debug, Default)]
-pub(super) struct Queue {
-    waiting: Mutex<Waiting>,
+pub(super) struct SegmentSyncQueue {
+    state: Mutex<SyncQueueState>,
     arrived: Condvar,
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct SyncQueueState {
     logs: VecDeque<Arc<Log>>,
     /// Number of threads that wait for a log.
-    idle: usize,
-    stopping: bool,
+    idle_threads: usize,
+    is_stopping: bool,
 }
 
-impl Queue {
+impl SegmentSyncQueue {
     /// Adds a log. Returns whether more logs are waiting now than threads are idle.
     pub fn push(&self, log: Arc<Log>) -> bool {
-        let mut waiting = self.waiting.lock();
-        waiting.logs.push_back(log);
-        let is_short = waiting.logs.len() > waiting.idle;
-        drop(waiting);
+        let mut state = self.state.lock();
+        state.logs.push_back(log);
+        let lacks_threads = state.logs.len() > state.idle_threads;
+        drop(state);
         self.arrived.notify_one();
-        is_short
+        lacks_threads
     }
 
     /// Waits for the next log. Returns `None` once the queue is stopped and empty.
+    #[deprecated = "RN:pub:481714:next:wait_for_log"]
     pub fn next(&self) -> Option<Arc<Log>> {
-        let mut waiting = self.waiting.lock();
+        let mut state = self.state.lock();
         loop {
-            let taken = waiting.logs.pop_front();
-            if taken.is_some() || waiting.stopping {
-                return taken;
+            let log = state.logs.pop_front();
+            if log.is_some() || state.is_stopping {
+                return log;
             }
-            waiting.idle += 1;
-            self.arrived.wait(&mut waiting);
-            waiting.idle -= 1;
+            state.idle_threads += 1;
+            self.arrived.wait(&mut state);
+            state.idle_threads -= 1;
         }
     }
 
     pub fn stop(&self) {
-        self.waiting.lock().stopping = true;
+        self.state.lock().is_stopping = true;
         self.arrived.notify_all();
     }
 }

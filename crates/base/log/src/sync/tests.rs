@@ -64,7 +64,7 @@ fn starved(limit: impl Fn(&SimDisk)) -> (Bench, Arc<Recorder>, Syncer) {
 
     let syncer = syncer(&bench);
     syncer.request(&bench.log);
-    while syncer.shared.starved.lock().is_empty() {
+    while syncer.shared.blocked_syncs.lock().is_empty() {
         assert!(!recorder.failed(), "told about a failure that does not last");
         std::thread::yield_now();
     }
@@ -89,14 +89,14 @@ fn a_full_disk_delays_only_syncs_that_lacked_room() {
     assert!(bench.dir.is_full());
     syncer.retry_starved();
     let lacking = |lacks_space| {
-        let starved = syncer.shared.starved.lock();
+        let starved = syncer.shared.blocked_syncs.lock();
         starved.values().filter(|starved| starved.lacks_space == lacks_space).count()
     };
     assert_eq!((lacking(true), lacking(false)), (1, 0), "tried although there is no room");
 
     // There is room for this sync, but not for producers.
     bench.sim.disk.limit_space(1 << 20);
-    for starved in syncer.shared.starved.lock().values_mut() {
+    for starved in syncer.shared.blocked_syncs.lock().values_mut() {
         starved.lacks_space = false;
     }
     assert!(bench.dir.is_full());
@@ -111,7 +111,7 @@ fn logs_that_wait_for_room_learn_that_the_log_directory_failed() {
     // There is room again, but nobody has measured it, and then the disk fails.
     bench.sim.disk.limit_space(1 << 20);
     bench.sim.disk.fail_sync(1);
-    bench.dir.commit().unwrap_err();
+    bench.dir.commit_journal().unwrap_err();
     assert!(bench.dir.fenced().is_some() && bench.dir.is_full());
     syncer.retry_starved();
     syncer.stop();
@@ -126,7 +126,7 @@ fn a_log_that_keeps_failing_is_listed_once() {
     }
     // Returns once everything was tried.
     syncer.stop();
-    assert_eq!(syncer.shared.starved.lock().len(), 1);
+    assert_eq!(syncer.shared.blocked_syncs.lock().len(), 1);
 }
 
 /// This commit has no room, but an earlier one for another log had already carried the record.
@@ -140,7 +140,7 @@ fn a_log_that_is_already_durable_learns_so_on_a_full_disk() {
     let bench = Bench { sim, dir: Arc::new(dir), log };
     let recorder = Recorder::of(&bench.log);
     bench.append(&["a"]);
-    bench.dir.commit().unwrap();
+    bench.dir.commit_journal().unwrap();
     assert_eq!(bench.log.durable_end(), Offset(0), "the log does not know yet");
 
     let other = bench.dir.open_log("t", 1, TOPIC, LogConfig::default()).unwrap();
@@ -156,7 +156,7 @@ fn a_log_that_is_already_durable_learns_so_on_a_full_disk() {
     assert_eq!(recorder.durable.load(Ordering::Acquire), 1);
     assert!(!recorder.failed());
 
-    let starved = syncer.shared.starved.lock();
+    let starved = syncer.shared.blocked_syncs.lock();
     let waiting: Vec<&Path> = starved.values().map(|starved| starved.log.dir()).collect();
     assert_eq!(waiting, [other.dir()], "only the other log has to wait for room");
 }
@@ -195,13 +195,13 @@ fn many_segments_are_synced_at_the_same_time() {
     let syncer = syncer(&bench);
     bench.sim.disk.stall_syncs(true);
 
-    let recorders: Vec<Arc<Recorder>> = (1..=i32::try_from(2 * SYNCS_AT_ONCE).unwrap())
+    let recorders: Vec<Arc<Recorder>> = (1..=i32::try_from(2 * SYNC_THREADS_MAX).unwrap())
         .map(|partition| {
             let log = bench.dir.open_log("t", partition, TOPIC, LogConfig::default()).unwrap();
             let recorder = Recorder::of(&log);
             log.append_as_leader(&large, records::LeaderEpoch(0), crate::Origin::Client).unwrap();
             // Queued directly, because the stalled disk would hold up the committer too.
-            syncer.shared.sync_segments_of(log);
+            syncer.shared.queue_segment_sync(log);
             recorder
         })
         .collect();
@@ -209,7 +209,7 @@ fn many_segments_are_synced_at_the_same_time() {
     let helpers = syncer.shared.extra_threads.lock().len();
     bench.sim.disk.stall_syncs(false);
     syncer.stop();
-    assert_eq!(helpers, SYNCS_AT_ONCE - 1, "threads in addition to the first");
+    assert_eq!(helpers, SYNC_THREADS_MAX - 1, "threads in addition to the first");
     assert!(recorders.iter().all(|recorder| recorder.durable.load(Ordering::Acquire) == 1));
 }
 

@@ -4,9 +4,7 @@
 //! the size of the segment and a checksum. They tell whether the file is damaged, and whether an
 //! older version has changed the segment, because that does not know the file.
 //!
-//! A segment without aborted transactions has a file without entries. So a missing file says
-//! nothing, and neither does one without a checksum: the markers are *unlisted* until a reader needs
-//! them ([`super::search`]). Entries are sorted by their markers.
+//! A segment without aborted transactions has a file without entries. So a missing file says nothing, and neither does one without a checksum: the markers are *unindexed* until a reader needs them ([`super::search`]). Entries are sorted by their markers.
 
 use std::sync::{Arc, Weak};
 
@@ -26,37 +24,41 @@ pub struct AbortedTransaction {
     /// The producer.
     pub producer_id: ProducerId,
     /// The offset of its first record.
+    #[deprecated = "RN:pub:5696162:first:first_offset"]
     pub first: Offset,
     /// The offset of its marker.
+    #[deprecated = "RN:pub:9857206:last:marker_offset"]
     pub last: Offset,
 }
 
 /// An aborted transaction as it is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Entry {
+pub(crate) struct TxnIndexEntry {
     pub transaction: AbortedTransaction,
     /// All transactions that began before this offset had ended when this one was aborted. So a
     /// search for transactions before it can stop here.
+    #[deprecated = "RN:pub:9808077:stable:last_stable_offset"]
     pub stable: Offset,
 }
 
 /// A `.txnindex` file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct IndexFile {
-    pub entries: Vec<Entry>,
+pub(crate) struct TxnIndexFile {
+    pub entries: Vec<TxnIndexEntry>,
     /// The size of the segment when the file was written. Unknown if Kafka wrote it.
     pub segment_size: Option<u32>,
 }
 
-impl IndexFile {
-    /// The content of the file.
-    pub fn encode(entries: &[Entry], segment_size: u32) -> Vec<u8> {
+impl TxnIndexFile {
+    /// Encodes a `.txnindex` file: Kafka's entries, followed by the segment's size and a checksum, which Kafka ignores.
+    pub fn encode(entries: &[TxnIndexEntry], segment_size: u32) -> Vec<u8> {
         let mut file = Vec::with_capacity(entries.len() * ENTRY_LEN + TRAILER_LEN);
-        for Entry { transaction, stable } in entries {
-            let AbortedTransaction { producer_id, first, last } = transaction;
+        for TxnIndexEntry { transaction, stable: last_stable_offset } in entries {
+            let AbortedTransaction { producer_id, first: first_offset, last: marker_offset } =
+                transaction;
             file.extend_from_slice(&VERSION.to_be_bytes());
-            for number in [producer_id.0, first.0, last.0, stable.0] {
-                file.extend_from_slice(&number.to_be_bytes());
+            for field in [producer_id.0, first_offset.0, marker_offset.0, last_stable_offset.0] {
+                file.extend_from_slice(&field.to_be_bytes());
             }
         }
 
@@ -66,8 +68,8 @@ impl IndexFile {
         file
     }
 
-    /// Parses a file. The error says what is wrong with it.
-    pub fn decode(file: &[u8]) -> Result<IndexFile, &'static str> {
+    /// Parses a `.txnindex` file. Walser's files end with the segment's size and a checksum, and Kafka's do not. The error says what is wrong with the file.
+    pub fn decode(file: &[u8]) -> Result<TxnIndexFile, &'static str> {
         let (chunks, trailer) = file.as_chunks::<ENTRY_LEN>();
         if file.is_empty() {
             return Err("it is empty");
@@ -76,8 +78,8 @@ impl IndexFile {
         let segment_size = match *trailer {
             [] => None,
             [a, b, c, d, ref checksum @ ..] if checksum.len() == 4 => {
-                let covered = file.get(..file.len() - checksum.len()).unwrap_or_default();
-                if crc::crc32c(covered).to_be_bytes() != *checksum {
+                let checksummed_bytes = file.get(..file.len() - checksum.len()).unwrap_or_default();
+                if crc::crc32c(checksummed_bytes).to_be_bytes() != *checksum {
                     return Err("its checksum does not match its content");
                 }
                 Some(u32::from_be_bytes([a, b, c, d]))
@@ -85,45 +87,55 @@ impl IndexFile {
             _ => return Err("it ends inside an entry"),
         };
 
-        let mut entries: Vec<Entry> = Vec::with_capacity(chunks.len());
+        let mut entries: Vec<TxnIndexEntry> = Vec::with_capacity(chunks.len());
         for chunk in chunks {
-            let entry = parse(chunk).ok_or("an entry has an unknown version")?;
-            let AbortedTransaction { first, last, .. } = entry.transaction;
-            let is_later = entries.last().is_none_or(|before| last > before.transaction.last);
-            if first < Offset::ZERO || first > last || !is_later {
+            let entry = parse_entry(chunk).ok_or("an entry has an unknown version")?;
+            let AbortedTransaction { first: first_offset, last: marker_offset, .. } =
+                entry.transaction;
+            let is_later =
+                entries.last().is_none_or(|previous| marker_offset > previous.transaction.last);
+            if first_offset < Offset::ZERO || first_offset > marker_offset || !is_later {
                 return Err("its offsets are not in order");
             }
             entries.push(entry);
         }
-        Ok(IndexFile { entries, segment_size })
+        Ok(TxnIndexFile { entries, segment_size })
     }
 }
 
-fn parse(chunk: &[u8; ENTRY_LEN]) -> Option<Entry> {
+/// Parses one entry of a `.txnindex` file. `None` if its version is unknown.
+fn parse_entry(chunk: &[u8; ENTRY_LEN]) -> Option<TxnIndexEntry> {
     let (version, rest) = chunk.split_first_chunk()?;
-    let (numbers, _) = rest.as_chunks::<8>();
-    let &[producer_id, first, last, stable] = numbers else { return None };
+    let (fields, _) = rest.as_chunks::<8>();
+    let &[producer_id, first_offset, marker_offset, last_stable_offset] = fields else {
+        return None;
+    };
     let offset = |bytes| Offset(i64::from_be_bytes(bytes));
     let producer_id = ProducerId(i64::from_be_bytes(producer_id));
-    let transaction = AbortedTransaction { producer_id, first: offset(first), last: offset(last) };
+    let transaction = AbortedTransaction {
+        producer_id,
+        first: offset(first_offset),
+        last: offset(marker_offset),
+    };
     (i16::from_be_bytes(*version) == VERSION)
-        .then_some(Entry { transaction, stable: offset(stable) })
+        .then_some(TxnIndexEntry { transaction, stable: offset(last_stable_offset) })
 }
 
-/// Adds the transactions with records in `from..to` to `found`. Returns whether the search is over,
-/// because no later entry can have any.
-pub(crate) fn collect(
-    entries: &[Entry],
+/// Adds the aborted transactions in `entries` that have records in `from..to` to `aborted`. Returns whether the search is over, because an entry's last stable offset shows that no later entry can have any.
+pub(crate) fn collect_aborted(
+    entries: &[TxnIndexEntry],
     from: Offset,
     to: Offset,
-    found: &mut Vec<AbortedTransaction>,
+    aborted: &mut Vec<AbortedTransaction>,
 ) -> bool {
-    let begin = entries.partition_point(|entry| entry.transaction.last < from);
-    for Entry { transaction, stable } in entries.get(begin..).unwrap_or_default() {
+    let first_index = entries.partition_point(|entry| entry.transaction.last < from);
+    for TxnIndexEntry { transaction, stable: last_stable_offset } in
+        entries.get(first_index..).unwrap_or_default()
+    {
         if transaction.first < to {
-            found.push(*transaction);
+            aborted.push(*transaction);
         }
-        if *stable >= to {
+        if *last_stable_offset >= to {
             return true;
         }
     }
@@ -132,112 +144,129 @@ pub(crate) fn collect(
 
 /// The aborted transactions of a segment.
 #[derive(Debug, Default)]
-pub(crate) struct Aborted(RwLock<State>);
+pub(crate) struct TxnIndex(RwLock<TxnIndexState>);
 
 #[derive(Debug, Default)]
-struct State {
-    place: Location,
+struct TxnIndexState {
+    location: ListLocation,
     /// The list lacks the markers before this offset, and is in no file.
-    unlisted: Option<Offset>,
+    unindexed_end: Option<Offset>,
     /// The first offset of the earliest transaction that was open at the segment's base offset, once
     /// that is known; [`Offset::MAX`] if there was none.
-    first_open: Option<Offset>,
+    first_open_at_base: Option<Offset>,
 }
 
 /// Where the list of a segment's aborted transactions is kept.
 #[derive(Debug, Default)]
-enum Location {
+enum ListLocation {
     #[default]
-    Nowhere,
+    Empty,
     /// The list of the active segment grows with it.
-    InMemory(Arc<Vec<Entry>>),
-    /// The list is in the file, and in memory while somebody uses it. `first` is the lowest first
-    /// offset in it, once that is known.
-    InFile { list: Weak<Vec<Entry>>, first: Option<Offset> },
+    InMemory(Arc<Vec<TxnIndexEntry>>),
+    /// The list is in the file, and in memory while somebody uses it. `min_first_offset` is the lowest first offset in it, once that is known.
+    InFile { list: Weak<Vec<TxnIndexEntry>>, min_first_offset: Option<Offset> },
 }
 
 /// What is known of a segment's aborted transactions without reading a file.
 #[derive(Debug)]
-pub(crate) enum CachedList {
+pub(crate) enum CachedAborted {
     /// There is nothing of interest.
-    Nothing,
+    NoneInRange,
     /// The complete list.
-    List(Arc<Vec<Entry>>),
+    List(Arc<Vec<TxnIndexEntry>>),
     /// The list has to be loaded.
     OnDisk,
     /// The markers before this offset have to be read from the batches.
-    Unlisted(Offset),
+    Unindexed(Offset),
 }
 
-impl Aborted {
-    /// Adds a transaction whose marker was just appended to the segment.
-    pub fn push(&self, entry: Entry) {
-        let place = &mut self.0.write().place;
-        match place {
-            Location::InMemory(list) => Arc::make_mut(list).push(entry),
-            Location::Nowhere | Location::InFile { .. } => {
-                *place = Location::InMemory(Arc::new(vec![entry]));
+impl TxnIndex {
+    /// Adds an aborted transaction whose marker was just appended to the segment. Only the active segment gets appends, and its list is in memory unless it is empty.
+    pub fn push(&self, entry: TxnIndexEntry) {
+        let location = &mut self.0.write().location;
+        match location {
+            ListLocation::InMemory(list) => Arc::make_mut(list).push(entry),
+            ListLocation::Empty | ListLocation::InFile { .. } => {
+                *location = ListLocation::InMemory(Arc::new(vec![entry]));
             }
         }
     }
 
-    /// Keeps a list in memory. It lacks the markers before `unlisted`.
-    pub fn set(&self, list: Arc<Vec<Entry>>, unlisted: Option<Offset>) {
+    /// Keeps a list in memory. It lacks the markers before `unindexed_end`.
+    #[deprecated = "RN:pub:5138051:set:set_in_memory"]
+    pub fn set(&self, list: Arc<Vec<TxnIndexEntry>>, unindexed_end: Option<Offset>) {
         let mut state = self.0.write();
-        state.place = if list.is_empty() { Location::Nowhere } else { Location::InMemory(list) };
-        state.unlisted = unlisted;
+        state.location =
+            if list.is_empty() { ListLocation::Empty } else { ListLocation::InMemory(list) };
+        state.unindexed_end = unindexed_end;
     }
 
-    /// The list is in the file, or will be once the caller has written it.
-    pub fn set_filed(&self, list: &Arc<Vec<Entry>>) {
-        let first = list.iter().map(|entry| entry.transaction.first).min();
+    /// Records that the segment's complete `list` of aborted transactions is in its `.txnindex` file, or will be once the caller has written it. The list then stays in memory only while somebody uses it.
+    #[deprecated = "RN:pub:4568426:set_filed:set_in_file"]
+    pub fn set_filed(&self, list: &Arc<Vec<TxnIndexEntry>>) {
+        let min_first_offset = list.iter().map(|entry| entry.transaction.first).min();
         let mut state = self.0.write();
-        state.place = match first {
-            None => Location::Nowhere,
-            first => Location::InFile { list: Arc::downgrade(list), first },
+        state.location = match min_first_offset {
+            None => ListLocation::Empty,
+            min_first_offset => {
+                ListLocation::InFile { list: Arc::downgrade(list), min_first_offset }
+            }
         };
-        state.unlisted = None;
+        state.unindexed_end = None;
     }
 
     /// There is a file, and nobody has read it yet.
+    #[deprecated = "RN:pub:4833915:set_unread:set_file_unread"]
     pub fn set_unread(&self) {
-        self.0.write().place = Location::InFile { list: Weak::new(), first: None };
+        self.0.write().location =
+            ListLocation::InFile { list: Weak::new(), min_first_offset: None };
     }
 
-    /// The list that is not in a file, and the offset before which it lacks markers.
-    pub fn in_memory(&self) -> (Arc<Vec<Entry>>, Option<Offset>) {
+    /// The segment's aborted transactions that are only in memory, and the offset before which that list lacks markers, if any. The list is empty if they are in the `.txnindex` file.
+    pub fn in_memory(&self) -> (Arc<Vec<TxnIndexEntry>>, Option<Offset>) {
         let state = self.0.read();
-        match &state.place {
-            Location::InMemory(list) => (list.clone(), state.unlisted),
-            Location::Nowhere | Location::InFile { .. } => (Arc::default(), state.unlisted),
+        match &state.location {
+            ListLocation::InMemory(list) => (list.clone(), state.unindexed_end),
+            ListLocation::Empty | ListLocation::InFile { .. } => {
+                (Arc::default(), state.unindexed_end)
+            }
         }
     }
 
     /// The list of an active segment, if it is complete.
-    pub fn complete(&self) -> Option<Arc<Vec<Entry>>> {
-        let (list, unlisted) = self.in_memory();
-        unlisted.is_none().then_some(list)
+    #[deprecated = "RN:pub:5435065:complete:complete_list"]
+    pub fn complete(&self) -> Option<Arc<Vec<TxnIndexEntry>>> {
+        let (list, unindexed_end) = self.in_memory();
+        unindexed_end.is_none().then_some(list)
     }
 
-    /// What can be said without reading a file about transactions with records in `from..to`.
-    pub fn known(&self, from: Offset, to: Offset) -> CachedList {
+    /// Says what is known, without reading a file, about the segment's aborted transactions with records in `from..to`: that there are none, their list, or where it has to be read from.
+    #[deprecated = "RN:pub:3254145:known:lookup_cached"]
+    pub fn known(&self, from: Offset, to: Offset) -> CachedAborted {
         let state = self.0.read();
-        match (&state.place, state.unlisted) {
-            (_, Some(end)) if end > from => CachedList::Unlisted(end),
-            (Location::Nowhere, _) => CachedList::Nothing,
-            (Location::InFile { first: Some(first), .. }, _) if *first >= to => CachedList::Nothing,
-            (Location::InMemory(list), _) => CachedList::List(list.clone()),
-            (Location::InFile { list, .. }, _) => {
-                list.upgrade().map_or(CachedList::OnDisk, CachedList::List)
+        match (&state.location, state.unindexed_end) {
+            (_, Some(unindexed_end)) if unindexed_end > from => {
+                CachedAborted::Unindexed(unindexed_end)
+            }
+            (ListLocation::Empty, _) => CachedAborted::NoneInRange,
+            (ListLocation::InFile { min_first_offset: Some(min_first_offset), .. }, _)
+                if *min_first_offset >= to =>
+            {
+                CachedAborted::NoneInRange
+            }
+            (ListLocation::InMemory(list), _) => CachedAborted::List(list.clone()),
+            (ListLocation::InFile { list, .. }, _) => {
+                list.upgrade().map_or(CachedAborted::OnDisk, CachedAborted::List)
             }
         }
     }
 
     /// The first offset of the earliest transaction that was open at the segment's base offset, or [`Offset::MAX`] if there was none.
     /// Calls `find` unless the answer is cached, and caches its result if it has one.
+    #[deprecated = "RN:pub:9573101:first_open:first_open_at_base"]
     pub fn first_open(&self, find: impl FnOnce() -> Option<Offset>) -> Option<Offset> {
-        let known = self.0.read().first_open;
-        known.or_else(|| find().inspect(|first| self.0.write().first_open = Some(*first)))
+        let cached = self.0.read().first_open_at_base;
+        cached.or_else(|| find().inspect(|first| self.0.write().first_open_at_base = Some(*first)))
     }
 }
 

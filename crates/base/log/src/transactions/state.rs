@@ -5,30 +5,31 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use parking_lot::Mutex;
 use records::Offset;
 
-use super::ongoing::OngoingTransactions;
-use crate::producers::Change;
+use super::unstable::UnstableTransactions;
+use crate::producers::TransactionChange;
 use crate::segment::Segment;
 
 /// The state that readers need.
 #[derive(Debug)]
-pub(crate) struct Transactions {
-    /// [`OngoingTransactions::first`]; [`Offset::MAX`] if there is none.
+pub(crate) struct TransactionState {
+    /// [`UnstableTransactions::first`]; [`Offset::MAX`] if there is none.
     pub(super) first_unstable: AtomicI64,
     /// Held for a few instructions, like the locks inside a segment.
-    pub(super) ongoing: Mutex<OngoingTransactions>,
+    pub(super) unstable: Mutex<UnstableTransactions>,
     /// Whether a segment may have aborted transactions.
     pub(super) has_aborted: AtomicBool,
     /// Whether a producer that had ended a transaction may have expired. Its markers stay in the log.
     pub has_expired_markers: AtomicBool,
 }
 
-impl Transactions {
-    pub fn new(ongoing: OngoingTransactions, has_aborted: bool) -> Transactions {
-        let first_unstable = AtomicI64::new(ongoing.first().unwrap_or(Offset::MAX).0);
+impl TransactionState {
+    /// Creates the transaction state of a log that was just opened. `has_aborted` says whether a segment may have aborted transactions, and then it may also have markers of producers that have expired.
+    pub fn new(unstable: UnstableTransactions, has_aborted: bool) -> TransactionState {
+        let first_unstable = AtomicI64::new(unstable.first().unwrap_or(Offset::MAX).0);
         let has_aborted = AtomicBool::new(has_aborted);
-        Transactions {
+        TransactionState {
             first_unstable,
-            ongoing: Mutex::new(ongoing),
+            unstable: Mutex::new(unstable),
             has_expired_markers: AtomicBool::new(has_aborted.load(Ordering::Relaxed)),
             has_aborted,
         }
@@ -36,25 +37,27 @@ impl Transactions {
 
     /// Applies the beginning or the end of a transaction by a batch in the active segment. The caller holds the append lock and has not
     /// raised the log end yet.
-    pub fn note(&self, active: &Segment, change: Change) {
-        if let Some(entry) = self.change(|ongoing| ongoing.note(change)) {
-            active.aborted.push(entry);
+    #[deprecated = "RN:pub:9071463:note:apply"]
+    pub fn note(&self, active_segment: &Segment, change: TransactionChange) {
+        if let Some(entry) = self.change(|unstable| unstable.note(change)) {
+            active_segment.aborted.push(entry);
             self.has_aborted.store(true, Ordering::Release);
         }
     }
 
-    /// Runs `change` on the ongoing transactions, then publishes the first unstable offset. The caller holds the append lock.
-    pub fn change<T>(&self, change: impl FnOnce(&mut OngoingTransactions) -> T) -> T {
-        let mut ongoing = self.ongoing.lock();
-        let changed = change(&mut ongoing);
-        let first = ongoing.first().unwrap_or(Offset::MAX);
-        self.first_unstable.store(first.0, Ordering::Release);
-        changed
+    /// Runs `update` on the unstable transactions, then publishes the first unstable offset.
+    #[deprecated = "RN:pub:7761995:change:update"]
+    pub fn change<T>(&self, update: impl FnOnce(&mut UnstableTransactions) -> T) -> T {
+        let mut unstable = self.unstable.lock();
+        let result = update(&mut unstable);
+        let first_unstable = unstable.first().unwrap_or(Offset::MAX);
+        self.first_unstable.store(first_unstable.0, Ordering::Release);
+        result
     }
 
     /// Forgets all transactions, because the log has no records any more.
     pub fn clear(&self) {
-        self.change(|ongoing| *ongoing = OngoingTransactions::default());
+        self.change(|unstable| *unstable = UnstableTransactions::default());
         self.has_aborted.store(false, Ordering::Release);
         self.has_expired_markers.store(false, Ordering::Release);
     }

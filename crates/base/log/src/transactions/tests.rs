@@ -6,7 +6,7 @@ use env::Disk;
 use env::sim::CrashLoss;
 use records::Codec;
 
-use super::aborted::IndexFile;
+use super::aborted::TxnIndexFile;
 use super::*;
 use crate::testing::{Bench, TOPIC, produce};
 use crate::{CompactionConfig, FullSpeed, LogConfig, LogDir};
@@ -416,7 +416,7 @@ fn a_file_that_does_not_match_its_segment_is_not_used() {
         ("a torn file", |file| file.truncate(file.len() / 2)),
         ("an empty file", Vec::clear),
         ("an older version compacted the segment", |file| {
-            *file = IndexFile::encode(&[], u32::MAX);
+            *file = TxnIndexFile::encode(&[], u32::MAX);
         }),
         ("no checksum", |file| file.truncate(file.len() - 8)),
     ];

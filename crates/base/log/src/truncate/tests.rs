@@ -74,7 +74,7 @@ fn lack_at(nth: u64, limit: impl Fn(&Sim) + Send + Clone + 'static) -> bool {
         }
 
         let error = cut.unwrap_err();
-        assert!(error.is_passing(), "{story}: {error}");
+        assert!(error.is_transient(), "{story}: {error}");
         check(&bench, 10, &story);
         if crashes {
             bench = restart(bench);

@@ -17,8 +17,8 @@ use crate::error::AppendError;
 /// A timestamp this close to the broker's time is taken for the producer's current time.
 const CLOCK_TOLERANCE_MS: i64 = 60_000;
 
-/// Returns the record section with the marks. `None` if no record needs one.
-pub(super) fn marked_section(
+/// Returns the batch's records with the header [`REUSE_MARK`] added where needed, or `None` if no record needs it. Consumers derive a record's id from its offset, timestamp and content. If the log's offsets were used before, as in a recreated topic, a record whose timestamp an earlier one could also have had needs the header to get a different id.
+pub(super) fn add_reuse_headers(
     batch: &Batch<'_>,
     section: &[u8],
     summary: &RecordsSummary,
@@ -28,38 +28,39 @@ pub(super) fn marked_section(
     let Some(reused_at) = config.offsets_reused_at else { return Ok(None) };
     let future_ms_max = i64::try_from(config.timestamp_after_max_ms).unwrap_or(i64::MAX);
     let earlier_timestamp_max = reused_at.plus_ms(future_ms_max);
-    let current = now.start().plus_ms(-CLOCK_TOLERANCE_MS)..now.end().plus_ms(CLOCK_TOLERANCE_MS);
-    let is_current = |time: Timestamp| time > reused_at && current.contains(&time);
+    let current_times =
+        now.start().plus_ms(-CLOCK_TOLERANCE_MS)..now.end().plus_ms(CLOCK_TOLERANCE_MS);
+    let is_current = |time: Timestamp| time > reused_at && current_times.contains(&time);
     if summary.min_timestamp > earlier_timestamp_max
         || (is_current(summary.min_timestamp) && is_current(summary.max_timestamp))
     {
         return Ok(None);
     }
 
-    let needs_mark = |record: &Record<'_>| {
+    let needs_header = |record: &Record<'_>| {
         let time = record.timestamp(&batch.header);
         time <= earlier_timestamp_max && !is_current(time) && !{ record.headers }.any(is_id)
     };
-    if !batch.records(section).flatten().any(|record| needs_mark(&record)) {
+    if !batch.records(section).flatten().any(|record| needs_header(&record)) {
         return Ok(None);
     }
 
-    let mark = reused_at.0.to_string();
-    let mut marked = Vec::with_capacity(section.len());
+    let header_value = reused_at.0.to_string();
+    let mut new_section = Vec::with_capacity(section.len());
     for record in batch.records(section).flatten() {
-        // The mark comes first, because the last header of a delayed record has a meaning, and some
-        // readers look only at the first 1,024.
-        let mark = needs_mark(&record).then_some((REUSE_MARK.as_bytes(), Some(mark.as_bytes())));
-        write_record(&mut marked, &record, mark.into_iter().chain(record.headers));
+        // The new header comes first, because the last header of a delayed record has a meaning, and some readers look only at the first 1,024.
+        let reuse_header =
+            needs_header(&record).then_some((REUSE_MARK.as_bytes(), Some(header_value.as_bytes())));
+        write_record(&mut new_section, &record, reuse_header.into_iter().chain(record.headers));
 
         // Readers decompress no more than this.
-        if marked.len() > config.decompressed_bytes_max {
+        if new_section.len() > config.decompressed_bytes_max {
             return Err(AppendError::invalid(format!(
                 "the batch is too large with the header {REUSE_MARK}; send smaller batches"
             )));
         }
     }
-    Ok(Some(marked))
+    Ok(Some(new_section))
 }
 
 #[cfg(test)]
@@ -67,7 +68,7 @@ mod tests {
     use records::{BatchBuilder, Codec};
 
     use super::*;
-    use crate::validate::{Intake, Now, Origin, prepare};
+    use crate::validate::{ClockBounds, Intake, Origin, prepare_batches};
 
     const REUSED_AT: i64 = 1_800_000_000_000;
 
@@ -85,9 +86,10 @@ mod tests {
             ..LogConfig::default()
         };
         let now = Timestamp(REUSED_AT + elapsed_ms);
-        let now = Now { earliest: now, latest: now };
+        let now = ClockBounds { earliest: now, latest: now };
 
-        let prepared = prepare(&sent, Origin::Client, Intake::default(), &config, now).unwrap();
+        let prepared =
+            prepare_batches(&sent, Origin::Client, Intake::default(), &config, now).unwrap();
         let bytes = prepared[0].parts().map(|part| part.to_vec()).concat();
         let batch = Batch::parse(&bytes).unwrap();
         batch.check_crc().unwrap();

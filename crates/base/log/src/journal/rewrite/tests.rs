@@ -14,10 +14,11 @@ fn partitions() -> (Vec<PartitionReplay>, Vec<u8>) {
     let bytes: Vec<u8> = (0..=250).cycle().take(9000).collect();
     let of = |n: usize| {
         let key = (Uuid::from_u128(7), i32::try_from(n).unwrap());
-        let mut partition = PartitionReplay::new(Path::new(DATA), key, "t", &Owners::default());
+        let mut partition =
+            PartitionReplay::new(Path::new(DATA), key, "t", &DirTopicIds::default());
         let mut add = |base, position, begin: usize, len| {
             let batches = begin..begin + len;
-            partition.add(Write { base: Offset(base), position, batches });
+            partition.add(SegmentWrite { base: Offset(base), position, batches });
         };
         add(0, 0, n, 10);
         add(0, 10, 300 + n, 5);
@@ -41,8 +42,8 @@ fn written(threads: usize) -> (Vec<Vec<u8>>, WriteStats) {
     disk.create_dir_all(Path::new(DATA)).unwrap();
 
     let (mut partitions, bytes) = partitions();
-    let done = write_due(disk, threads, &mut partitions, &bytes).unwrap();
-    assert_eq!(write_due(disk, threads, &mut partitions, &[]).unwrap(), WriteStats::default());
+    let done = write_pending(disk, threads, &mut partitions, &bytes).unwrap();
+    assert_eq!(write_pending(disk, threads, &mut partitions, &[]).unwrap(), WriteStats::default());
 
     drop(partitions);
     let file = |n: usize, base| {
@@ -76,9 +77,10 @@ fn the_first_topic_to_write_owns_a_directory() {
         disk.create_dir_all(Path::new(DATA)).unwrap();
         let of = |topic, partition, position: usize| {
             let key = (Uuid::from_u128(topic), partition);
-            let mut partition = PartitionReplay::new(Path::new(DATA), key, "t", &Owners::default());
+            let mut partition =
+                PartitionReplay::new(Path::new(DATA), key, "t", &DirTopicIds::default());
             let batches = position..position + 1;
-            partition.add(Write { base: Offset::ZERO, position: 0, batches });
+            partition.add(SegmentWrite { base: Offset::ZERO, position: 0, batches });
             partition
         };
 
@@ -89,13 +91,13 @@ fn the_first_topic_to_write_owns_a_directory() {
         }
 
         let bytes: Vec<u8> = (0..200).collect();
-        let done = write_due(disk, threads, &mut both, &bytes).unwrap();
+        let done = write_pending(disk, threads, &mut both, &bytes).unwrap();
         assert_eq!(done, WriteStats { bytes: 100, skipped: true });
 
         for (n, pair) in both.chunks(2).enumerate() {
             assert_eq!(
-                pair.iter().map(|it| it.state).collect::<Vec<_>>(),
-                [DirState::Foreign, DirState::Ready]
+                pair.iter().map(|it| it.dir_state).collect::<Vec<_>>(),
+                [DirState::OtherTopic, DirState::Ready]
             );
             let segment = pair[1].path.join(names::segment_file(Offset::ZERO, names::LOG));
             assert_eq!(disk.read(&segment, 10).unwrap(), [u8::try_from(n * 2).unwrap()]);
@@ -112,7 +114,7 @@ fn an_error_in_any_thread_is_returned() {
         // A file has the name of a partition directory.
         files::write(disk, &Path::new(DATA).join("t-77"), b"").unwrap();
         let (mut partitions, bytes) = partitions();
-        write_due(disk, threads, &mut partitions, &bytes)
+        write_pending(disk, threads, &mut partitions, &bytes)
             .expect_err("the directory cannot be created");
     }
 }
@@ -128,7 +130,7 @@ fn owners_of_directories_are_found_without_writing() {
     for (partition, id) in [(0, ours), (1, other)] {
         let path = dir.join(names::partition_dir("t", partition));
         disk.create_dir_all(&path).unwrap();
-        let text = metadata_text(id);
+        let text = format_partition_metadata(id);
         files::write(disk, &path.join(names::PARTITION_METADATA), text.as_bytes()).unwrap();
     }
 
@@ -136,15 +138,17 @@ fn owners_of_directories_are_found_without_writing() {
     let before = sim.disk.changes();
     let topics = [(0, "t"), (1, "t"), (2, "t"), (3, "t"), (0, "../t")];
     let partitions = || topics.iter().map(|(number, topic)| ((ours, *number), (*topic).to_owned()));
-    let owners = Owners::find(disk, dir, partitions());
+    let owners = DirTopicIds::find(disk, dir, partitions());
     assert_eq!(sim.disk.changes(), before);
 
-    for owners in [owners, Owners::default()] {
-        let state =
-            |(key, topic): (Key, String)| PartitionReplay::new(dir, key, &topic, &owners).state;
-        let known = [DirState::Ready, DirState::Foreign];
+    for owners in [owners, DirTopicIds::default()] {
+        let state = |(key, topic): (TopicIdPartition, String)| {
+            PartitionReplay::new(dir, key, &topic, &owners).dir_state
+        };
+        let known = [DirState::Ready, DirState::OtherTopic];
         let known = if owners.0.is_empty() { [DirState::Unknown; 2] } else { known };
-        let all = [&known[..], &[DirState::Unknown, DirState::Unknown, DirState::Foreign]].concat();
+        let all =
+            [&known[..], &[DirState::Unknown, DirState::Unknown, DirState::OtherTopic]].concat();
         assert_eq!(partitions().map(state).collect::<Vec<_>>(), all);
     }
 }

@@ -11,7 +11,7 @@ fn one_commit_makes_all_partitions_durable() {
         append(log, &format!("first of {n}"));
         append(log, &format!("second of {n}"));
     }
-    dir.commit().unwrap();
+    dir.commit_journal().unwrap();
     let before = sim.disk.changes();
     for log in &logs {
         assert_eq!(log.commit().unwrap(), Offset(2));
@@ -64,8 +64,8 @@ fn a_busy_partition_is_synced_in_its_segment() {
     assert!(!append(&log, 800), "this exceeds what a commit carries of a partition");
     assert!(!append(&log, 10), "the append before it waits for a sync");
     assert!(append(&other, 1600), "the limit is per partition");
-    dir.commit().unwrap();
-    assert!(log.take_committed() && !other.take_committed());
+    dir.commit_journal().unwrap();
+    assert!(log.advance_durable_end() && !other.advance_durable_end());
     assert_eq!((log.durable_end(), other.durable_end()), (Offset(2), Offset(1)));
 
     assert_eq!(log.sync().unwrap(), Offset(4));
@@ -83,15 +83,15 @@ fn appends_after_a_large_batch_wait_for_its_sync() {
     append(&log, "small");
     append(&log, &"large".repeat(1000));
     append(&log, "after");
-    dir.commit().unwrap();
-    assert!(log.take_committed());
+    dir.commit_journal().unwrap();
+    assert!(log.advance_durable_end());
     assert_eq!(log.durable_end(), Offset(1));
     assert_eq!(log.commit().unwrap(), Offset(3));
 
     commit(&log, "small again");
     append(&log, "and again");
-    dir.commit().unwrap();
-    assert!(!log.take_committed());
+    dir.commit_journal().unwrap();
+    assert!(!log.advance_durable_end());
     assert_eq!(log.durable_end(), Offset(5));
 }
 
@@ -102,13 +102,13 @@ fn relaxed_appends_bypass_the_journal_and_are_synced_when_the_topic_becomes_safe
     let relaxed = LogConfig { durability: Durability::Relaxed, ..LogConfig::default() };
     let log = topic_with(&dir, 1, relaxed);
     append(&log, "relaxed");
-    dir.commit().unwrap();
-    log.take_committed();
+    dir.commit_journal().unwrap();
+    log.advance_durable_end();
     assert_eq!(log.durable_end(), Offset(0));
 
     log.set_config(LogConfig::default());
     append(&log, "safe");
-    assert!(log.take_committed(), "the relaxed append was not synced");
+    assert!(log.advance_durable_end(), "the relaxed append was not synced");
     assert_eq!(log.commit().unwrap(), Offset(2));
 }
 
@@ -118,8 +118,8 @@ fn a_log_that_does_not_use_the_journal_becomes_durable_by_its_own_sync() {
     let dir = open(&sim);
     let log = topic_with(&dir, 1, LogConfig { uses_journal: false, ..LogConfig::default() });
     append(&log, "personal");
-    dir.commit().unwrap();
-    assert!(log.take_committed(), "the journal has the append");
+    dir.commit_journal().unwrap();
+    assert!(log.advance_durable_end(), "the journal has the append");
     assert_eq!((log.durable_end(), log.commit().unwrap()), (Offset(0), Offset(1)));
 }
 
@@ -150,18 +150,18 @@ fn repeated_requests_on_a_full_disk_do_not_pile_up() {
     let (sim, dir, log) = started();
     append(&log, "kept");
     sim.disk.limit_space(0);
-    assert!(dir.commit().unwrap_err().is_full());
+    assert!(dir.commit_journal().unwrap_err().is_full());
 
     let joined = log.journal.as_ref().unwrap();
     let waiting = || joined.journal.pending.lock().body.len();
     for _ in 0..100 {
-        assert!(log.persist_marks().unwrap_err().is_full());
+        assert!(log.persist_checkpoint_offsets().unwrap_err().is_full());
         assert!(joined.forget(Offset(0)).unwrap_err().is_full());
     }
 
     assert!(waiting() < 100, "{} bytes wait", waiting());
     sim.disk.limit_space(1 << 30);
-    log.persist_marks().unwrap();
+    log.persist_checkpoint_offsets().unwrap();
     crash(&sim, (log, dir));
     assert_eq!(records(&opened(&sim)), ["kept"]);
 }
@@ -173,10 +173,10 @@ fn a_lack_of_file_descriptors_does_not_fence_the_log_directory() {
     append(&log, "kept");
     // The journal has no file yet.
     sim.disk.limit_handles(0);
-    dir.commit().unwrap_err();
+    dir.commit_journal().unwrap_err();
 
     // The sync of the file system has a descriptor of its own.
-    dir.write_behind().unwrap();
+    dir.flush_page_cache().unwrap();
     assert!(dir.fenced().is_none(), "{:?}", dir.fenced());
     sim.disk.limit_handles(100);
     assert_eq!(log.commit().unwrap(), Offset(1));
@@ -199,7 +199,7 @@ fn a_file_whose_directory_could_not_be_synced_is_used_by_the_next_commit() {
 
         let mut most = 0;
         sim.disk.limit_handles(most);
-        while dir.commit().is_err() {
+        while dir.commit_journal().is_err() {
             assert!(dir.fenced().is_none(), "{:?}", dir.fenced());
             created_in_vain += usize::from(disk.exists(&first_file()));
             most += 3;
@@ -208,7 +208,7 @@ fn a_file_whose_directory_could_not_be_synced_is_used_by_the_next_commit() {
 
         sim.disk.limit_handles(1000);
         append(&log, "more");
-        dir.commit().unwrap();
+        dir.commit_journal().unwrap();
         crash(&sim, (log, dir, others));
         assert_eq!(records(&opened(&sim)), ["kept", "more"]);
     }

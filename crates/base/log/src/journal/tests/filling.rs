@@ -12,7 +12,7 @@ fn started_with_large_files() -> (Sim, LogDir, Arc<Log>) {
 }
 
 fn is_short(log: &Log) -> bool {
-    journal_of(log).level().is_short
+    journal_of(log).usage().is_short
 }
 
 fn len(sim: &Sim, path: &Path) -> u64 {
@@ -33,7 +33,7 @@ fn commits_do_not_grow_a_file_that_is_filled_ahead() {
     let mut filled = 0;
     for n in 0..240 {
         if is_short(&log) {
-            dir.fill_journal_ahead().unwrap();
+            dir.zero_fill_journal().unwrap();
             filled += 1;
         }
         let before = len(&sim, &first_file());
@@ -50,11 +50,11 @@ fn the_next_file_is_created_before_the_current_one_is_full() {
     let (sim, dir, log) = started();
     let second = Path::new(DATA).join(DIR_NAME).join("0001.journal");
     commit_each(&log, 0..2);
-    dir.fill_journal_ahead().unwrap();
+    dir.zero_fill_journal().unwrap();
     assert!(!sim.disk.exists(&second), "the first file has plenty of room");
 
     commit_each(&log, 2..7);
-    dir.fill_journal_ahead().unwrap();
+    dir.zero_fill_journal().unwrap();
     assert!(sim.disk.exists(&second));
 
     // After the crash, the second file has no entries.
@@ -76,12 +76,12 @@ fn one_file_is_created_ahead_also_before_the_first_checkpoint() {
 
     for n in 1..20 {
         commit(&log, &n.to_string());
-        if let Some(gap) = journal_of(&log).begin_filling().unwrap() {
-            journal_of(&log).end_filling(gap.fill()).unwrap();
+        if let Some(gap) = journal_of(&log).begin_zero_fill().unwrap() {
+            journal_of(&log).end_zero_fill(gap.fill()).unwrap();
         }
     }
 
-    let files = ring::paths(&*sim.disk, &Path::new(DATA).join(DIR_NAME)).unwrap();
+    let files = ring::list_journal_files(&*sim.disk, &Path::new(DATA).join(DIR_NAME)).unwrap();
     // One from before the crash, three for the commits, one ahead.
     assert!(files.len() <= 5, "{files:?}");
 }
@@ -91,14 +91,14 @@ fn a_commit_that_grows_its_file_waits_for_the_filling() {
     let (sim, dir, log) = started_with_large_files();
     commit_each(&log, 0..10);
     let journal = journal_of(&log);
-    let gap = journal.begin_filling().unwrap().unwrap();
+    let gap = journal.begin_zero_fill().unwrap().unwrap();
     commit(&log, "within what is filled");
     append_much(&log);
-    assert!(journal.waits_for_filling(), "the zeros could overwrite the entry");
+    assert!(journal.waits_for_zero_fill(), "the zeros could overwrite the entry");
 
     std::thread::scope(|scope| {
         let committing = scope.spawn(|| log.commit().unwrap());
-        assert!(journal.end_filling(gap.fill()).unwrap());
+        assert!(journal.end_zero_fill(gap.fill()).unwrap());
         assert_eq!(committing.join().unwrap(), log.log_end());
     });
     let whole = records(&log);
@@ -111,17 +111,19 @@ fn a_full_disk_only_ends_the_filling() {
     let (sim, dir, log) = started_with_large_files();
     commit_each(&log, 0..10);
     sim.disk.limit_space(2000);
-    dir.fill_journal_ahead().unwrap();
+    dir.zero_fill_journal().unwrap();
 
     // Enough for the record in its segment, and for nothing else.
     sim.disk.limit_space(2000);
     commit(&log, "there is room for this");
     sim.disk.limit_space(1 << 20);
-    journal_of(&log).room.note_exhausted(&LogError::Full { path: first_file(), doing: "write" });
+    journal_of(&log)
+        .free_space
+        .note_exhausted(&LogError::Full { path: first_file(), doing: "write" });
     assert!(!is_short(&log), "no zeros are written on a full disk");
 
-    journal_of(&log).room.measure();
+    journal_of(&log).free_space.measure();
     assert!(is_short(&log));
-    dir.fill_journal_ahead().unwrap();
+    dir.zero_fill_journal().unwrap();
     assert!(!is_short(&log));
 }

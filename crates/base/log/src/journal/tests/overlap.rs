@@ -15,7 +15,7 @@ fn begin<const N: usize>(log: &Log, values: [&str; N]) -> [Commit; N] {
 /// Returns the durable end.
 fn finish(log: &Log, commit: Commit) -> Offset {
     journal_of(log).finish_commit(commit).unwrap();
-    log.take_committed();
+    log.advance_durable_end();
     log.durable_end()
 }
 
@@ -35,7 +35,7 @@ fn the_first_entry_of_a_file_is_under_way_alone() {
     let _first = journal_of(&log).begin_commit().unwrap().unwrap();
     append(&log, "b");
     assert!(journal_of(&log).begin_commit().unwrap().is_none());
-    assert!(journal_of(&log).begin_filling().unwrap().is_none());
+    assert!(journal_of(&log).begin_zero_fill().unwrap().is_none());
 }
 
 #[test]
@@ -52,12 +52,12 @@ fn an_entry_after_a_torn_one_does_not_return_when_its_file_is_reused() {
     dir.checkpoint().unwrap();
     let others = [2, 3, 4].map(|number| topic(&dir, number));
     others.iter().for_each(|log| _ = append(log, &"x".repeat(1800)));
-    dir.commit().unwrap();
+    dir.commit_journal().unwrap();
     crash(&sim, (dir, others));
 
     let journal_dir = Path::new(DATA).join(DIR_NAME);
     let chain =
-        Chain::read(&*sim.disk, &journal_dir, directory, journal_start(&sim.disk)..0).unwrap();
+        EntryChain::read(&*sim.disk, &journal_dir, directory, journal_start(&sim.disk)..0).unwrap();
     assert_eq!(chain.next, 3, "the orphan had that number");
     assert_eq!(records(&opened(&sim)), ["first"]);
 }
@@ -75,7 +75,7 @@ fn entries_are_written_again_from_one_that_found_the_disk_full() {
     assert_eq!(finish(&log, a), Offset(2));
 
     sim.disk.free_space();
-    dir.commit().unwrap();
+    dir.commit_journal().unwrap();
     crash(&sim, (dir, log));
     assert_eq!(records(&opened(&sim)), ["first", "a", "b", "c"]);
 }
@@ -89,11 +89,11 @@ fn the_first_entry_of_a_file_is_also_repeated_alone() {
     append(&log, "begins the first file again");
     (&*sim.disk as &dyn Disk).open(&first_file(), OpenMode::Write).unwrap().set_len(0).unwrap();
     sim.disk.limit_space(0);
-    assert!(dir.commit().unwrap_err().is_full());
+    assert!(dir.commit_journal().unwrap_err().is_full());
 
     sim.disk.free_space();
     let _repeated = journal_of(&log).begin_commit().unwrap().unwrap();
-    journal_of(&log).forget_later(&[(Uuid::nil(), 0)]);
+    journal_of(&log).queue_forget_partitions(&[(Uuid::nil(), 0)]);
     assert!(journal_of(&log).begin_commit().unwrap().is_none());
 }
 
@@ -106,5 +106,5 @@ fn a_commit_without_a_descriptor_waits_for_the_one_under_way() {
     assert!(journal_of(&log).begin_commit().unwrap().is_none());
 
     finish(&log, a);
-    dir.commit().unwrap();
+    dir.commit_journal().unwrap();
 }

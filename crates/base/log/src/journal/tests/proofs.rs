@@ -25,7 +25,7 @@ fn damage_to_the_last_entry_is_detected_once_it_is_proven() {
         append(log, "lost");
         append(log, "lost as well");
     }
-    dir.commit().unwrap();
+    dir.commit_journal().unwrap();
     prove(&dir);
     let directory = dir.identity().directory_id;
     crash(&sim, (one, two, dir));

@@ -7,10 +7,10 @@ use env::sim::{CrashLoss, Sim};
 use records::batches;
 
 use super::*;
-use crate::catalogue::Marks;
+use crate::catalogue::CheckpointOffsets;
 use crate::names;
-use crate::pace::FullSpeed;
 use crate::testing::{Bench, TOPIC};
+use crate::throttle::FullSpeed;
 use crate::{Cleanup, CompactionConfig, LogConfig, LogDir};
 use crate::{Repair, RepairOutcome};
 
@@ -184,7 +184,8 @@ fn recovery_continues_after_damage() {
 fn a_damaged_header_before_a_gap_leaves_the_later_batches_readable() {
     let cleanup = Cleanup { delete: false, compact: true };
     let config = LogConfig { cleanup, uses_journal: false, ..LogConfig::default() };
-    let durable_to = |end| Marks { durable_end: Offset(end), ..Marks::default() };
+    let durable_to =
+        |end| CheckpointOffsets { durable_end: Offset(end), ..CheckpointOffsets::default() };
     // The base offset, the length and the format version.
     for byte in [1, 10, 16] {
         let bench = Bench::new(config.clone());
@@ -577,7 +578,11 @@ fn damage_at_the_durable_end_spares_the_batches_after_a_gap() {
 
     // Three more batches reach the segment without the journal. Only the first one is marked as durable.
     let later = [1, 5, 6].map(|base| bench.copied(base, 0, &[&base.to_string()])).concat();
-    let marks = Marks { log_start: Offset(0), recovery_point: Offset(1), durable_end: Offset(2) };
+    let marks = CheckpointOffsets {
+        log_start: Offset(0),
+        recovery_point: Offset(1),
+        durable_end: Offset(2),
+    };
     bench.log.journal.as_ref().unwrap().mark(marks).unwrap();
     let sim = bench.sim.clone();
     drop(bench);

@@ -39,7 +39,7 @@ fn journaled(count: usize) -> (Sim, Arc<LogDir>) {
     for partition in 0..i32::try_from(count).unwrap() {
         append(&sim, &log(&dir, partition));
     }
-    dir.commit().unwrap();
+    dir.commit_journal().unwrap();
     (sim, dir)
 }
 
@@ -81,16 +81,16 @@ fn the_locks_of_many_logs_are_taken_in_the_order_of_their_keys() {
         append(&sim, &log);
     }
 
-    dir.rest_least_recently_used((TOPIC, 0));
+    dir.close_least_recently_used((TOPIC, 0));
     let order = order.0.lock().clone();
-    assert!(order.len() > SYNCED_ONE_BY_ONE, "{} were closed", order.len());
+    assert!(order.len() > INDIVIDUAL_SYNCS_MAX, "{} were closed", order.len());
     assert!(order.is_sorted(), "{order:?}");
 }
 
 /// A thread that waits for an idle log serves nobody else. If the disk hangs, the node would go silent.
 #[test]
 fn an_idle_log_takes_appends_until_it_is_synced() {
-    for count in [1, SYNCED_ONE_BY_ONE + 1] {
+    for count in [1, INDIVIDUAL_SYNCS_MAX + 1] {
         for nth in 1.. {
             let (sim, dir) = journaled(count);
             dir.rest_unused();
@@ -102,7 +102,8 @@ fn an_idle_log_takes_appends_until_it_is_synced() {
             sim.disk.stall_sync(
                 nth,
                 Box::new(move |_| {
-                    let is_blocked = idle.is_closed() || !other.logs.lock().busy.is_empty();
+                    let is_blocked =
+                        idle.is_closed() || !other.logs.lock().in_transition.is_empty();
                     *noted.lock() = Some(is_blocked);
                     if !is_blocked {
                         append(&Sim::new(1), &log(&other, 0));
@@ -119,7 +120,7 @@ fn an_idle_log_takes_appends_until_it_is_synced() {
             assert!(!was_blocked, "sync {nth} of {count} logs would hold up an append");
             assert_eq!(ends, [Offset(2)], "only the log that was used stays open");
 
-            dir.commit().unwrap();
+            dir.commit_journal().unwrap();
             drop(dir);
             sim.disk.crash(CrashLoss::Everything);
             check_whole(&sim, 1, Offset(2), &format!("after an append in sync {nth}"));
@@ -132,11 +133,11 @@ fn an_idle_log_takes_appends_until_it_is_synced() {
 fn logs_can_be_opened_while_others_are_being_closed() {
     let sim = Sim::new(1);
     let dir = open(&sim);
-    let count = i32::try_from(2 * RESTED_AT_ONCE + 10).unwrap();
+    let count = i32::try_from(2 * IDLE_CLOSE_BATCH_MIN + 10).unwrap();
     (0..count).for_each(|partition| append(&sim, &log(&dir, partition)));
-    dir.commit().unwrap();
+    dir.commit_journal().unwrap();
     dir.rest_unused();
-    assert_eq!(dir.open_logs().len(), 2 * RESTED_AT_ONCE + 10, "they were just used");
+    assert_eq!(dir.open_logs().len(), 2 * IDLE_CLOSE_BATCH_MIN + 10, "they were just used");
 
     // While the first batch is being closed, use a log of a later batch.
     let other = dir.clone();
@@ -178,9 +179,9 @@ type Close = fn(&LogDir);
 /// Few logs and many, closed because they are idle, and without the sync ahead that idle logs get.
 const CLOSES: [(usize, Close); 4] = [
     (1, LogDir::rest_unused),
-    (SYNCED_ONE_BY_ONE + 1, LogDir::rest_unused),
-    (1, |dir| dir.rest(dir.open_by_key())),
-    (SYNCED_ONE_BY_ONE + 1, |dir| dir.rest(dir.open_by_key())),
+    (INDIVIDUAL_SYNCS_MAX + 1, LogDir::rest_unused),
+    (1, |dir| dir.close_and_unload(dir.open_logs_with_keys())),
+    (INDIVIDUAL_SYNCS_MAX + 1, |dir| dir.close_and_unload(dir.open_logs_with_keys())),
 ];
 
 /// The journal is also needed if a log could not be closed.
@@ -225,10 +226,10 @@ fn a_close_that_fences_the_directory_keeps_the_journal() {
 fn a_checkpoint_that_syncs_nothing_keeps_the_journal() {
     let sim = Sim::new(1);
     let dir = open(&sim);
-    let count = i32::try_from(SYNCED_ONE_BY_ONE).unwrap() + 2;
+    let count = i32::try_from(INDIVIDUAL_SYNCS_MAX).unwrap() + 2;
     let logs: Vec<_> = (0..count).map(|partition| log(&dir, partition)).collect();
     logs.iter().for_each(|log| append(&sim, log));
-    dir.commit().unwrap();
+    dir.commit_journal().unwrap();
     sim.disk.fail_sync(1);
     assert!(logs[0].sync().is_err());
     assert!(dir.checkpoint().is_err(), "the log directory is fenced");
@@ -246,19 +247,19 @@ fn a_checkpoint_that_syncs_nothing_keeps_the_journal() {
 #[test]
 fn a_sync_without_free_descriptors_is_completed_by_the_next() {
     let config = LogConfig { segment_bytes: 100, ..LogConfig::default() };
-    let many = i32::try_from(SYNCED_ONE_BY_ONE).unwrap() + 2;
+    let many = i32::try_from(INDIVIDUAL_SYNCS_MAX).unwrap() + 2;
     for (count, opened) in (0..25).map(|n| (1, n)).chain((0..25).map(|n| (many, n))) {
         let sim = Sim::new(1);
         let dir = open(&sim);
         let open = |n| dir.open_log("t", n, TOPIC, config.clone()).unwrap();
         let logs: Vec<_> = (0..count).map(open).collect();
         logs.iter().for_each(|log| append(&sim, log));
-        dir.commit().unwrap();
+        dir.commit_journal().unwrap();
         dir.checkpoint().unwrap();
 
         // Each log has another segment now.
         logs.iter().for_each(|log| append(&sim, log));
-        dir.commit().unwrap();
+        dir.commit_journal().unwrap();
         // Hold files open, so that only a few more can be opened.
         let path = Path::new(DATA).join("t-0/partition.metadata");
         let held: Vec<_> = (0..300 - count - opened)
@@ -306,7 +307,7 @@ fn closing_a_log_removes_the_files_of_deleted_segments() {
     let sim = Sim::new(1);
     let dir = open(&sim);
     let config = LogConfig { segment_bytes: 100, retention_bytes: Some(1), ..LogConfig::default() };
-    let partitions = i32::try_from(SYNCED_ONE_BY_ONE).unwrap() + 5;
+    let partitions = i32::try_from(INDIVIDUAL_SYNCS_MAX).unwrap() + 5;
     let logs: Vec<_> = (0..partitions)
         .map(|partition| dir.open_log("t", partition, TOPIC, config.clone()).unwrap())
         .collect();
@@ -344,7 +345,7 @@ fn a_catalogue_that_keeps_the_journal_overrides_its_older_marks() {
     append(&sim, &log);
     log.commit().unwrap();
     log.sync().unwrap();
-    dir.write_catalogue(dir.journal.next_entry(), false).unwrap();
+    dir.write_catalogue(dir.journal.begin_replay_point(), JournalEntries::Retain).unwrap();
 
     // Another truncation is newer than the catalogue.
     append(&sim, &log);
@@ -370,7 +371,7 @@ fn logs_closed_before_a_failure_can_still_be_read() {
     for nth in 1..30 {
         let (sim, dir) = journaled(2);
         sim.disk.fail_write(nth);
-        dir.rest(dir.open_by_key());
+        dir.close_and_unload(dir.open_logs_with_keys());
         if dir.fenced().is_none() {
             break;
         }
@@ -404,7 +405,7 @@ fn closing_a_small_log_writes_no_files() {
     let config =
         LogConfig { close_index_bytes: 1500, index_interval_bytes: 100, ..LogConfig::default() };
     let open_log = |dir: &LogDir, n| dir.open_log("t", n, TOPIC, config.clone()).unwrap();
-    for count in [1, i32::try_from(SYNCED_ONE_BY_ONE).unwrap() + 1] {
+    for count in [1, i32::try_from(INDIVIDUAL_SYNCS_MAX).unwrap() + 1] {
         let sim = Sim::new(1);
         let names = || {
             let names = sim.disk.read_dir(&Path::new(DATA).join("t-0")).unwrap();
@@ -455,7 +456,7 @@ fn closing_a_small_log_writes_no_files() {
 /// and is unknown to the next start.
 #[test]
 fn a_stop_without_new_records_writes_nothing() {
-    for count in [1, SYNCED_ONE_BY_ONE + 1] {
+    for count in [1, INDIVIDUAL_SYNCS_MAX + 1] {
         let (sim, dir) = journaled(count);
         dir.close().unwrap();
         let each = |dir: &LogDir, see: &dyn Fn(&Log)| {
@@ -476,7 +477,7 @@ fn a_stop_without_new_records_writes_nothing() {
             log.begin_epoch(LeaderEpoch(3)).unwrap();
             append_in(&sim, log, 3);
         });
-        dir.commit().unwrap();
+        dir.commit_journal().unwrap();
         dir.close().unwrap();
         drop(dir);
         sim.disk.crash(CrashLoss::Everything);
@@ -497,7 +498,7 @@ fn no_more_logs_are_opened_while_room_is_being_made() {
 
     let opened = std::thread::scope(|scope| {
         scope.spawn(|| log(&dir, 60));
-        while dir.logs.lock().closing == 0 {
+        while dir.logs.lock().closing_batches == 0 {
             env::thread::yield_now();
         }
         scope.spawn(|| (61..70).for_each(|partition| drop(log(&dir, partition))));

@@ -93,7 +93,7 @@ fn files_are_left_to_the_next_start_after_a_close_or_failure() {
     for fails in [false, true] {
         let (sim, dir) = delete(bench());
         if fails {
-            dir.fence.set(LogError::Closed).unwrap();
+            dir.fatal_error.set(LogError::Closed).unwrap();
         } else {
             dir.close().unwrap();
         }
@@ -125,7 +125,7 @@ fn a_close_stops_the_removal_at_its_next_step() {
         if asked.get() == 2 {
             dir.close().unwrap();
         }
-        dir.may_remove()
+        dir.may_remove_files()
     });
     assert_eq!((asked.get(), file.len().unwrap()), (2, 113));
 }
@@ -149,7 +149,7 @@ fn the_next_start_finishes_a_removal_that_a_crash_interrupted() {
 #[test]
 fn a_second_removal_does_not_wait_for_the_first() {
     let (sim, dir) = delete(bench());
-    let other = dir.deleted.removing.lock();
+    let other = dir.deleted.removal_lock.lock();
     dir.remove_deleted().unwrap();
     assert_eq!(doomed(&sim).len(), 1);
     drop(other);

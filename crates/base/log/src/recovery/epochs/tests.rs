@@ -83,7 +83,7 @@ fn file_epochs(sim: &Sim, epochs: &[(i32, i64)]) {
     catalogue.entry((TOPIC, 0), "t").epochs = None;
     disk.replace(path, &catalogue.encode()).unwrap();
     let epochs = epochs.iter().map(|(epoch, start)| (LeaderEpoch(*epoch), Offset(*start)));
-    let epochs = Epochs::of_list(&epochs.collect::<Vec<_>>()).unwrap();
+    let epochs = Epochs::from_stored(&epochs.collect::<Vec<_>>()).unwrap();
     disk.replace(Path::new(FILE), epochs.encode().as_bytes()).unwrap();
 }
 

@@ -11,9 +11,9 @@ use env::disk::Space;
 use super::LogDir;
 use crate::disk_budget::DiskBudget;
 use crate::error::LogError;
-use crate::journal::JournalLevel;
+use crate::journal::JournalUsage;
 use crate::log::damage::ScrubError;
-use crate::pace::Pace;
+use crate::throttle::Pace;
 
 impl LogDir {
     /// The space on the disk that holds the log directory.
@@ -22,42 +22,44 @@ impl LogDir {
     }
 
     /// Sets the number of log directories in this process. They share the limit on open files.
+    #[deprecated = "RN:pub:9618387:share_handles:set_log_dir_count"]
     pub fn share_handles(&self, log_dirs: usize) {
-        self.handles.share(log_dirs);
+        self.handle_budget.share(log_dirs);
     }
 
     /// Sets how many bytes of the disk are reserved, so that producers cannot use them. `None`
     /// chooses a reserve that fits the size of the disk.
     pub fn set_reserve(&self, bytes: Option<u64>) {
-        self.room.set_reserve(bytes);
+        self.free_space.set_reserve(bytes);
     }
 
     /// Measures the free disk space. Call this about once a second.
     pub fn measure_space(&self) {
-        self.room.measure();
+        self.free_space.measure();
     }
 
     /// Whether [`LogDir::keep_ballast`] has something to do. Call this about once a second.
     #[must_use]
     pub fn is_ballast_due(&self) -> bool {
-        self.fence.get().is_none() && self.room.is_ballast_due()
+        self.fatal_error.get().is_none() && self.free_space.is_ballast_due()
     }
 
     /// Creates the ballast file, which reserves a few megabytes, or removes it when another program has filled the disk.
+    #[deprecated = "RN:pub:4440159:keep_ballast:maintain_ballast"]
     pub fn keep_ballast(&self) {
-        self.room.keep_ballast();
+        self.free_space.keep_ballast();
     }
 
     /// The bytes that producers may not use. `None` if the disk does not tell its size.
     #[must_use]
     pub fn reserve_bytes(&self) -> Option<u64> {
-        self.space().ok().map(|space| self.room.reserve_on(space.total))
+        self.space().ok().map(|space| self.free_space.reserve_on(space.total))
     }
 
-    /// Whether producers are refused because only the reserve is left.
+    /// Whether producers are rejected because only the reserve is left.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.room.is_full()
+        self.free_space.is_full()
     }
 
     /// Whether [`LogDir::prove`] may have something to do, now or on a later call.
@@ -66,14 +68,14 @@ impl LogDir {
         self.journal.is_proof_missing()
     }
 
-    /// Makes sure that damage to the last journal entry can be told from a torn write. Acts once
-    /// nothing was committed since the last call. Call this about once a second.
+    /// Makes sure that damage to the last entry of the write-ahead journal can be told from a torn write, by writing another entry after it with the offsets of the recently written logs. Acts mainly once nothing was committed since the last call. Call this about once a second.
+    #[deprecated = "RN:pub:7585685:prove:write_proof_if_due"]
     pub fn prove(&self) -> Result<(), LogError> {
-        self.journal.prove(|keys| {
+        self.journal.write_proof_if_due(|keys| {
             for key in keys {
-                let open = self.logs.lock().open.get(key).map(|(_, log)| log.clone());
-                if let Some(log) = open {
-                    log.mark_to_prove();
+                let open_log = self.logs.lock().open.get(key).map(|(_, log)| log.clone());
+                if let Some(log) = open_log {
+                    log.queue_offsets_for_proof();
                 }
             }
         })
@@ -81,6 +83,7 @@ impl LogDir {
 
     /// The throttle for background work on this disk.
     #[must_use]
+    #[deprecated = "RN:pub:1649241:budget:disk_budget"]
     pub fn budget(&self) -> &Arc<DiskBudget> {
         &self.journal.budget
     }
@@ -91,34 +94,34 @@ impl LogDir {
         &self.journal.latency
     }
 
-    pub(crate) fn journal_level(&self) -> JournalLevel {
-        self.journal.level()
+    pub(crate) fn journal_usage(&self) -> JournalUsage {
+        self.journal.usage()
     }
 
     /// Writes one step of zeros ahead of the next entries.
-    pub(crate) fn fill_journal_ahead(&self) -> Result<(), LogError> {
-        self.journal.fill_ahead()
+    pub(crate) fn zero_fill_journal(&self) -> Result<(), LogError> {
+        self.journal.zero_fill_ahead()
     }
 
-    /// Examines segments in which reads found damage, if their logs are open. Returns the number of
-    /// newly found damaged ranges.
-    pub fn examine_suspects(&self, pace: &dyn Pace) -> u64 {
-        let mut found = 0;
-        while let Some((dir, base)) = self.suspects.pop() {
+    /// Verifies the segments in which reads found damage, if their logs are open, and quarantines the damaged ranges. Returns how many of those are new.
+    #[deprecated = "RN:pub:3135439:examine_suspects:scrub_suspect_segments"]
+    pub fn examine_suspects(&self, throttle: &dyn Pace) -> u64 {
+        let mut new_ranges = 0;
+        while let Some((dir, base_offset)) = self.suspect_segments.pop() {
             let log = self.open_logs().into_iter().find(|log| log.dir() == dir);
-            match log.map(|log| log.scrub_segment(base, pace)) {
-                Some(Ok(done)) => found += done.found,
+            match log.map(|log| log.scrub_segment(base_offset, throttle)) {
+                Some(Ok(report)) => new_ranges += report.found,
                 // The next read that finds the damage reports the segment again.
                 Some(Err(ScrubError::Stopped)) => break,
                 Some(Err(error)) => {
                     tracing::warn!(
-                        log = %dir.display(), segment = %base, %error,
+                        log = %dir.display(), segment = %base_offset, %error,
                         "could not examine a segment for damage"
                     );
                 }
                 None => {}
             }
         }
-        found
+        new_ranges
     }
 }

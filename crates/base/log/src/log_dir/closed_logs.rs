@@ -1,4 +1,4 @@
-//! Answers questions about partitions *at rest*, whose logs were closed cleanly, from the catalogue and without opening them.
+//! Describes partitions whose logs were closed cleanly, from the catalogue and without opening them.
 
 use records::{Offset, Timestamp};
 use uuid::Uuid;
@@ -7,7 +7,7 @@ use super::LogDir;
 use crate::config::LogConfig;
 use crate::names;
 
-/// The state of a partition at rest, as it was when its log was closed.
+/// The state of a partition whose log was closed cleanly, as it was then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClosedLogState {
     /// The first offset in the log.
@@ -15,9 +15,11 @@ pub struct ClosedLogState {
     /// The offset after the last record.
     pub log_end: Offset,
     /// The size of all segments in bytes.
+    #[deprecated = "RN:pub:1930412:bytes:size_bytes"]
     pub bytes: u64,
     /// The time from which the age of the first segment counts. Unknown if an older version closed
     /// the log.
+    #[deprecated = "RN:pub:6785352:oldest:retention_timestamp"]
     pub oldest: Option<Timestamp>,
     /// Whether a transaction is open. The last stable offset is then below the log end, and only the
     /// log knows it.
@@ -27,37 +29,42 @@ pub struct ClosedLogState {
 impl ClosedLogState {
     /// Whether retention might delete a segment at the wall-clock time `now_ms`.
     #[must_use]
+    #[deprecated = "RN:pub:1878504:may_be_deleted:may_exceed_retention"]
     pub fn may_be_deleted(&self, config: &LogConfig, now_ms: i64) -> bool {
-        let age = |oldest: Timestamp| u64::try_from(now_ms.saturating_sub(oldest.0)).unwrap_or(0);
-        let (retention_ms, bytes) = config.local_retention();
-        let is_too_old =
-            retention_ms.is_some_and(|limit| self.oldest.is_none_or(|oldest| age(oldest) > limit));
-        self.bytes > 0 && (is_too_old || bytes.is_some_and(|limit| self.bytes > limit))
+        let age_ms =
+            |timestamp: Timestamp| u64::try_from(now_ms.saturating_sub(timestamp.0)).unwrap_or(0);
+        let (retention_ms, retention_bytes) = config.local_retention();
+        let is_too_old = retention_ms
+            .is_some_and(|limit| self.oldest.is_none_or(|timestamp| age_ms(timestamp) > limit));
+        self.bytes > 0 && (is_too_old || retention_bytes.is_some_and(|limit| self.bytes > limit))
     }
 }
 
 impl LogDir {
-    /// The state of a partition whose log was closed cleanly. `None` if the log is open, needs recovery or does not exist.
+    /// The stored state of a partition whose log was closed cleanly, without opening it. `None` if the log is open, needs recovery or does not exist.
     #[must_use]
+    #[deprecated = "RN:pub:5384815:resting:closed_log_state"]
     pub fn resting(&self, topic_id: Uuid, partition: i32) -> Option<ClosedLogState> {
         let logs = self.logs.lock();
-        let listed = logs.catalogue.get((topic_id, partition))?;
-        let rest = listed.rest?;
+        let entry = logs.catalogue.get((topic_id, partition))?;
+        let clean_close = entry.rest?;
         Some(ClosedLogState {
-            log_start: listed.marks.log_start,
-            log_end: listed.marks.recovery_point,
-            bytes: rest.bytes,
-            oldest: rest.oldest,
-            has_open_transaction: rest.has_open_transaction,
+            log_start: entry.marks.log_start,
+            // A clean close syncs everything, so the recovery point is the log end.
+            log_end: entry.marks.recovery_point,
+            bytes: clean_close.bytes,
+            oldest: clean_close.oldest,
+            has_open_transaction: clean_close.has_open_transaction,
         })
     }
 
     /// Whether the partition was in use when a process ended uncleanly, and has not been opened
     /// since.
     #[must_use]
+    #[deprecated = "RN:pub:9670208:is_unrecovered:needs_recovery"]
     pub fn is_unrecovered(&self, topic_id: Uuid, partition: i32) -> bool {
         let logs = self.logs.lock();
-        logs.catalogue.get((topic_id, partition)).is_some_and(|listed| listed.rest.is_none())
+        logs.catalogue.get((topic_id, partition)).is_some_and(|entry| entry.rest.is_none())
     }
 
     /// Whether the partition was never written to. Such a partition has no directory.
@@ -66,12 +73,11 @@ impl LogDir {
         let key = (topic_id, partition);
         let is_known = {
             let logs = self.logs.lock();
-            logs.busy.contains(&key)
+            logs.in_transition.contains(&key)
                 || logs.open.contains_key(&key)
                 || logs.catalogue.get(key).is_some()
         };
-        // A process that was killed may have created the directory without listing it in the
-        // catalogue.
+        // A process that was killed may have created the directory without storing the partition's state.
         !is_known && !self.env.disk.exists(&self.path.join(names::partition_dir(topic, partition)))
     }
 }

@@ -1,9 +1,6 @@
 //! The ballast: a file in the log directory that is removed when the disk is full.
 //!
-//! Another program may use up the disk, including the reserve. A start must then still write into
-//! the segments what only the journal has, and a deletion must be recorded before it frees
-//! anything. So an unused file occupies a few megabytes. It is removed when almost nothing else is
-//! left, and created again once there is room.
+//! Another program may use up the disk, including the reserve. A start must then still write into the segments what only the journal has, and a deletion must be recorded before it frees anything. So an unused file occupies a few megabytes. It is removed when almost nothing else is left, and created again once there is space.
 //!
 //! The file has blocks but no content. Log directories of older versions do not have it, so it is
 //! created there.
@@ -26,44 +23,47 @@ const DISK_DIVISOR_MIN: u64 = 50;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum BallastAction {
     /// Remove it: the disk is almost full.
-    GiveUp,
-    /// Create it: there is room for it above the reserve.
-    Make { size: u64 },
+    Release,
+    /// Create it: there is space for it above the reserve.
+    Create { size: u64 },
 }
 
 #[derive(Debug)]
 pub(super) struct Ballast {
     path: PathBuf,
-    is_there: AtomicBool,
+    exists: AtomicBool,
 }
 
 impl Ballast {
+    #[deprecated = "RN:pub:5213069:of:new"]
     pub fn of(disk: &dyn Disk, dir: &Path) -> Ballast {
         let path = dir.join(BALLAST);
-        let is_there = AtomicBool::new(disk.exists(&path));
-        Ballast { path, is_there }
+        let exists = AtomicBool::new(disk.exists(&path));
+        Ballast { path, exists }
     }
 
-    /// Decides what to do with the ballast now.
+    /// Decides what to do with the ballast, a placeholder file that keeps a few megabytes for a full disk. It is released when almost nothing else is left, and created when twice its size is free above the `reserve`.
+    #[deprecated = "RN:pub:6368330:due:next_action"]
     pub fn due(&self, space: Space, reserve: u64) -> Option<BallastAction> {
-        let size = size_on(space.total);
-        match self.is_there.load(Ordering::Acquire) {
-            true if is_used_up(space) => Some(BallastAction::GiveUp),
+        let size = size_for_disk(space.total);
+        match self.exists.load(Ordering::Acquire) {
+            true if is_exhausted(space) => Some(BallastAction::Release),
             false if size > 0 && space.available >= reserve.saturating_add(2 * size) => {
-                Some(BallastAction::Make { size })
+                Some(BallastAction::Create { size })
             }
             _ => None,
         }
     }
 
-    /// Removes the file. If that fails, the next call tries again.
+    /// Removes the placeholder file, which frees its few megabytes on a full disk. If that fails, the next call tries again.
+    #[deprecated = "RN:pub:1121683:give_up:release"]
     pub fn give_up(&self, disk: &dyn Disk) {
         match disk.remove_file(&self.path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 tracing::warn!(file = %self.path.display(), %error, "cannot remove the ballast");
             }
             _ => {
-                self.is_there.store(false, Ordering::Release);
+                self.exists.store(false, Ordering::Release);
                 tracing::warn!(
                     file = %self.path.display(),
                     "the disk is full: removed this file, so that topics and records can be deleted"
@@ -72,23 +72,24 @@ impl Ballast {
         }
     }
 
-    /// Creates the file. Everything works without it, so after an error the next call tries again.
+    /// Creates the placeholder file that keeps `size` bytes for when the disk is full. Everything works without it, so after an error the next call tries again.
+    #[deprecated = "RN:pub:9277102:make:create"]
     pub fn make(&self, disk: &dyn Disk, size: u64) {
         let file = disk.open(&self.path, OpenMode::Create);
-        let made = file.and_then(|file| file.allocate(0, size));
-        if let Err(error) = &made {
+        let result = file.and_then(|file| file.allocate(0, size));
+        if let Err(error) = &result {
             tracing::debug!(file = %self.path.display(), %error, "cannot create the ballast");
             let _ = disk.remove_file(&self.path);
         }
-        self.is_there.store(made.is_ok(), Ordering::Release);
+        self.exists.store(result.is_ok(), Ordering::Release);
     }
 }
 
 /// Whether so little space is left that the ballast is needed.
-pub(super) fn is_used_up(space: Space) -> bool {
-    space.available < size_on(space.total) / 4
+pub(super) fn is_exhausted(space: Space) -> bool {
+    space.available < size_for_disk(space.total) / 4
 }
 
-fn size_on(total: u64) -> u64 {
+fn size_for_disk(total: u64) -> u64 {
     (total / DISK_DIVISOR_MIN).min(BYTES_MAX)
 }

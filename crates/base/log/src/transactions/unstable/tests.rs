@@ -3,19 +3,24 @@
 use super::*;
 use records::ProducerId;
 
-fn began(first: i64) -> Change {
-    Change::Began(Offset(first), ProducerId(1))
+fn began(first: i64) -> TransactionChange {
+    TransactionChange::Began(Offset(first), ProducerId(1))
 }
 
-fn ended(first: i64, last: i64) -> Change {
+fn ended(first: i64, last: i64) -> TransactionChange {
     let first = Offset(first);
     let last = Offset(last);
-    Change::Ended(Ended { producer_id: ProducerId(1), first, last, is_aborted: true })
+    TransactionChange::Ended(CompletedTransaction {
+        producer_id: ProducerId(1),
+        first,
+        last,
+        is_aborted: true,
+    })
 }
 
 #[test]
 fn a_transaction_holds_readers_back_until_its_marker_is_committed() {
-    let mut ongoing = OngoingTransactions::default();
+    let mut ongoing = UnstableTransactions::default();
     for change in [began(3), began(5), ended(3, 7), began(8)] {
         ongoing.note(change);
     }
@@ -36,7 +41,7 @@ fn a_transaction_holds_readers_back_until_its_marker_is_committed() {
 
 #[test]
 fn memory_is_limited_and_readers_still_get_on() {
-    let mut ongoing = OngoingTransactions::default();
+    let mut ongoing = UnstableTransactions::default();
     let marker = |n: i64| n * 10 + 5;
     let lag = 12;
     for n in 0..1000 {
@@ -59,13 +64,18 @@ fn memory_is_limited_and_readers_still_get_on() {
 #[test]
 fn an_open_transaction_of_a_kafka_client_is_not_the_brokers() {
     let internal = ProducerId(i64::MAX);
-    let mut ongoing = OngoingTransactions::default();
+    let mut ongoing = UnstableTransactions::default();
     ongoing.note(began(3));
-    ongoing.note(Change::Began(Offset(5), internal));
+    ongoing.note(TransactionChange::Began(Offset(5), internal));
     assert_eq!(ongoing.first_internal(), Some(Offset(5)));
 
-    let end = Ended { producer_id: internal, first: Offset(5), last: Offset(6), is_aborted: true };
-    ongoing.note(Change::Ended(end));
+    let end = CompletedTransaction {
+        producer_id: internal,
+        first: Offset(5),
+        last: Offset(6),
+        is_aborted: true,
+    };
+    ongoing.note(TransactionChange::Ended(end));
     assert_eq!(ongoing.first_internal(), Some(Offset(5)), "the marker is not committed");
 
     ongoing.settle(Offset(7));

@@ -213,7 +213,7 @@ fn a_group_that_a_full_disk_postponed_is_written_by_the_next_commit() {
     sim.disk.limit_space(4000);
     assert_eq!(commits.commit().unwrap(), Offset(1), "synced instead");
 
-    waits.take_committed();
+    waits.advance_durable_end();
     assert_eq!(waits.durable_end(), Offset(0));
     assert!(waits.fenced().is_none());
 
@@ -221,7 +221,7 @@ fn a_group_that_a_full_disk_postponed_is_written_by_the_next_commit() {
     append(&commits);
     assert_eq!(commits.commit().unwrap(), Offset(2));
 
-    waits.take_committed();
+    waits.advance_durable_end();
     assert_eq!(waits.durable_end(), Offset(1), "the next commit carried it");
     drop((waits, commits));
     drop(dir);
