@@ -12,7 +12,8 @@ use replication::{AppendRefusal, Partition, WaiterKey, Waiters};
 pub use replication::{Appended, Unacknowledged};
 use security::{Author, Caller, Destination, Guard};
 
-/// Permission for the first records of a transaction in a partition. `None` if the transaction is open there.
+/// The transaction coordinator's permission for the first records of a transaction in a partition. `None` if the transaction is already open there.
+#[deprecated = "RN:pub:8384809:Admission:TransactionVerification"]
 pub type Admission = Option<Verification>;
 
 /// Which acknowledgement a producer wants.
@@ -26,18 +27,20 @@ pub enum Acks {
     All,
 }
 
-/// What the stamps of a batch need to know about its sender. The default checks and adds nothing.
+/// Who sends a batch, as far as its stamps (record headers that the broker vouches for) depend on that. The default checks and adds nothing.
 #[derive(Clone, Copy, Debug, Default)]
+#[deprecated = "RN:pub:2750065:Sender:BatchSender"]
 pub struct Sender<'a> {
-    /// The user of whom the stamps must be true. `None` if the sender may write any stamp.
+    /// The user whom the stamps must name truthfully. `None` if the sender may write any stamp.
     pub claimant: Option<Claimant<'a>>,
-    /// The author of the delayed records. `None` if no denial can apply to the sender.
+    /// The author to record in delayed records. `None` if no deny ACL can apply to the sender.
     pub author: Option<Author<'a>>,
 }
 
 impl<'a> Sender<'a> {
-    /// Describes a caller who writes to a topic directly.
+    /// Describes a client that produces to a topic directly. Nothing is checked for another node, or while authorization is off.
     #[must_use]
+    #[deprecated = "RN:pub:2439230:of:from_caller"]
     pub fn of(guard: &Guard, caller: &'a Caller) -> Sender<'a> {
         if guard.is_open() || caller.is_node() {
             return Sender::default();
@@ -51,48 +54,51 @@ impl<'a> Sender<'a> {
     }
 }
 
-/// Like [`append_from`], for batches whose stamps the broker has written or checked.
+/// Appends batches that the broker has built or already checked, so their stamps (headers that the broker vouches for) are not checked again. Does not wait for the disk.
 pub fn append(
     partition: &Arc<Partition>,
     batches: &[u8],
     acks: Acks,
-    admission: Admission,
+    verification: Admission,
 ) -> Result<Appended, AppendRefusal> {
-    append_from(Sender::default(), partition, batches, acks, admission)
+    append_from(Sender::default(), partition, batches, acks, verification)
 }
 
-/// Appends batches of a client, with their delayed records hidden from readers. Does not wait for the disk.
+/// Appends a client's batches to the leader's log. On a topic with delayed delivery, first rewrites the delayed records so that consumers do not see them yet. Does not wait for the disk.
 ///
-/// `admission` is needed if the batch begins a transaction in the partition. The transaction's coordinator
-/// grants it.
+/// `verification` is the transaction coordinator's permission, which is needed if the batch begins a transaction in the partition.
+#[deprecated = "RN:pub:8033389:append_from:append_from_sender"]
 pub fn append_from(
     sender: Sender<'_>,
     partition: &Arc<Partition>,
     batches: &[u8],
     acks: Acks,
-    admission: Admission,
+    verification: Admission,
 ) -> Result<Appended, AppendRefusal> {
-    let replicas_min = match acks {
+    let min_in_sync = match acks {
         Acks::None | Acks::Leader => 0,
         Acks::All => partition.min_in_sync(),
     };
-    let origin = admission.map_or(Origin::Client, Origin::Transaction);
+    let origin = verification.map_or(Origin::Client, Origin::Transaction);
     let count_traffic = |appended: &Appended| partition.count_in(&appended.info);
 
     let rewritten = if partition.delays_delivery() {
-        hide_delayed(partition, batches, sender.author)?
+        hide_delayed_records(partition, batches, sender.author)?
     } else {
         None
     };
-    let stored = rewritten.as_deref().unwrap_or(batches);
-    let added_bytes = stored.len().saturating_sub(batches.len());
-    let intake = Intake { claimant: sender.claimant, added_bytes, expected_end: None };
-    partition.append_from_client(stored, origin, intake, replicas_min).inspect(count_traffic)
+    let batches_to_store = rewritten.as_deref().unwrap_or(batches);
+    // The bytes that the broker has added do not count against `max.message.bytes`.
+    let added_bytes = batches_to_store.len().saturating_sub(batches.len());
+    let append_options = Intake { claimant: sender.claimant, added_bytes, expected_end: None };
+    partition
+        .append_from_client(batches_to_store, origin, append_options, min_in_sync)
+        .inspect(count_traffic)
 }
 
-/// The batch with its delayed records hidden; `None` if it has none.
+/// Rewrites a batch so that consumers do not see its delayed records before they are due. Returns `None` if it has no delayed records. `author` is stored with them, so that ACLs can be applied to their producer.
 #[cold]
-fn hide_delayed(
+fn hide_delayed_records(
     partition: &Partition,
     batch: &[u8],
     author: Option<Author<'_>>,
@@ -100,6 +106,7 @@ fn hide_delayed(
     let config = partition.config();
     let size = batch.len();
     let max = config.max_message_bytes;
+    // Check the size first, so that an oversized batch is not decompressed.
     if size - log::copy_allowance(batch, &config).min(size)
         > usize::try_from(max).unwrap_or(usize::MAX)
     {
@@ -108,11 +115,11 @@ fn hide_delayed(
 
     let author = author.as_ref().map(Author::encode);
     let author = author.as_ref().map(String::as_bytes);
-    let held =
+    let rewritten =
         coordinators::delay::hold(batch, partition.now(), config.decompressed_bytes_max, author);
-    held.map_err(|(index, refusal)| {
-        let records = vec![RecordFault { index, message: refusal.to_string() }];
-        AppendError::InvalidRecord { message: refusal.to_string(), records }
+    rewritten.map_err(|(index, error)| {
+        let records = vec![RecordFault { index, message: error.to_string() }];
+        AppendError::InvalidRecord { message: error.to_string(), records }
     })
 }
 
@@ -125,35 +132,38 @@ pub enum AckTimeoutCause {
     TimedOut,
 }
 
-/// Waits until all records below `offset`, appended in `epoch`, are acknowledged.
+/// Waits until all in-sync replicas have the records below `offset`, which were appended in leader epoch `epoch`.
+#[deprecated = "RN:pub:9385213:acknowledged:wait_for_acks"]
 pub async fn acknowledged(
     partition: &Arc<Partition>,
     offset: Offset,
     epoch: LeaderEpoch,
 ) -> Result<(), Unacknowledged> {
-    let mut waiting = Acknowledgement::of(partition.clone(), offset, epoch, Acks::All);
-    poll_fn(|context| waiting.poll(context)).await
+    let mut ack_wait = Acknowledgement::of(partition.clone(), offset, epoch, Acks::All);
+    poll_fn(|context| ack_wait.poll(context)).await
 }
 
-/// What became of records; `None` if that is not decided yet.
-type Outcome = Option<Result<(), Unacknowledged>>;
+/// Whether records were acknowledged or have failed; `None` if that is not decided yet.
+type AckOutcome = Option<Result<(), Unacknowledged>>;
 
 /// A wait until all records below an offset are acknowledged. Deregisters from the partition when dropped.
 #[derive(Debug)]
+#[deprecated = "RN:pub:6115799:Acknowledgement:AckWait"]
 pub struct Acknowledgement {
     partition: Arc<Partition>,
     offset: Offset,
     /// The wait ends when another epoch begins: the records may have been replaced by others then.
     epoch: LeaderEpoch,
-    /// The leader's own copy is enough.
+    /// Whether the leader's own copy is enough, as with `acks=1`.
     is_leader_enough: bool,
     /// The entry in the partition's waiters, while the task is registered.
     waiter_key: Option<WaiterKey>,
 }
 
 impl Acknowledgement {
-    /// Creates the wait. It registers with the partition when it is first polled.
+    /// Creates a wait until the records below `offset` are stored as `acks` demands. It registers with the partition when it is first polled.
     #[must_use]
+    #[deprecated = "RN:pub:7486108:of:new"]
     pub fn of(
         partition: Arc<Partition>,
         offset: Offset,
@@ -161,7 +171,7 @@ impl Acknowledgement {
         acks: Acks,
     ) -> Acknowledgement {
         // With one replica, acks=1 and acks=all mean the same, and waiting for the high watermark wakes fewer tasks.
-        // During a move, the leader's copy is not enough, because the move may drop it.
+        // During a reassignment, the leader's copy is not enough, because the reassignment may drop it.
         let is_leader_enough =
             acks != Acks::All && partition.replica_count() > 1 && !partition.is_moving();
         Acknowledgement { partition, offset, epoch, is_leader_enough, waiter_key: None }
@@ -175,23 +185,25 @@ impl Acknowledgement {
 
     /// Whether this node has stored the records, as the topic's durability asks.
     #[must_use]
+    #[deprecated = "RN:pub:8217501:is_stored_here:is_stored_locally"]
     pub fn is_stored_here(&self) -> bool {
         self.partition.own_end() >= self.offset
     }
 
-    /// The reason to report when the wait times out.
+    /// The reason to report to the producer when the wait for its acknowledgement times out.
     #[must_use]
+    #[deprecated = "RN:pub:1865803:too_late:timeout_cause"]
     pub fn too_late(&self) -> AckTimeoutCause {
         let in_sync = self.partition.in_sync_count();
-        let needed = self.partition.min_in_sync();
-        if in_sync < needed {
+        let min_in_sync = self.partition.min_in_sync();
+        if in_sync < min_in_sync {
             AckTimeoutCause::NotEnoughReplicas
         } else {
             AckTimeoutCause::TimedOut
         }
     }
 
-    /// The outcome. If it is not decided yet, registers the task to be woken.
+    /// Returns whether the records were acknowledged or have failed. While that is undecided, registers the task to be woken.
     pub fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Unacknowledged>> {
         if let Some(outcome) = self.outcome() {
             if outcome.is_ok() {
@@ -210,7 +222,7 @@ impl Acknowledgement {
         }
     }
 
-    fn outcome(&self) -> Outcome {
+    fn outcome(&self) -> AckOutcome {
         if self.is_leader_enough {
             self.partition.outcome_here(self.offset, self.epoch)
         } else {

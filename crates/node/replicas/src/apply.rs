@@ -23,6 +23,7 @@ use tokio::sync::Notify;
 
 /// Makes the partitions of this node match the metadata.
 #[derive(Debug)]
+#[deprecated = "RN:pub:1497733:Applier:MetadataApplier"]
 pub struct Applier {
     /// The node.
     pub node: Arc<Node>,
@@ -32,68 +33,71 @@ pub struct Applier {
     pub observer: Arc<dyn Observer>,
     /// Their moves between directories.
     pub moves: Arc<Moves>,
-    /// Requests retention before it is due.
+    /// Requests a retention check before its interval has passed.
+    #[deprecated = "RN:pub:887729:upkeep:maintenance"]
     pub upkeep: Arc<UpkeepRequests>,
     /// Notified when the `flush.ms` of a topic may have changed.
+    #[deprecated = "RN:pub:2606385:flush_changed:flush_interval_changed"]
     pub flush_changed: Arc<Notify>,
 }
 
 impl Applier {
-    /// Creates every partition of which this node has a replica according to `image`, and deletes leftover files. `known_before` is the
-    /// metadata that the node had stored when it started.
-    pub fn open_all(&self, image: &Image, known_before: &Image) {
-        self.remove_deleted_topics(image, known_before);
-        self.introduce_nodes(image);
+    /// Applies the whole metadata at startup: creates every partition of which this node has a replica according to `image`, and deletes leftover files. `stored_image` is the metadata that the node had on disk when it started.
+    #[deprecated = "RN:pub:1592950:open_all:apply_initial_image"]
+    pub fn open_all(&self, image: &Image, stored_image: &Image) {
+        self.remove_deleted_topics(image, stored_image);
+        self.update_replication_peers(image);
         for topic in image.topics() {
             self.open_topic(image, topic);
         }
 
         for dir in self.replicas.log_dirs.dirs() {
-            let is_known = |id| self.replicas.topics.topic(TopicRef::Id(TopicId(id))).is_some();
-            let left = dir.forget_missing(is_known);
-            if let Some(first) = left.first() {
+            let topic_exists = |id| self.replicas.topics.topic(TopicRef::Id(TopicId(id))).is_some();
+            let orphan_dirs = dir.forget_missing(topic_exists);
+            if let Some(first) = orphan_dirs.first() {
                 tracing::warn!(
-                    directories = left.len(), first = %first.display(),
+                    directories = orphan_dirs.len(), first = %first.display(),
                     "partition directories belong to no topic; check that you do not need them, \
                      and delete them"
                 );
             }
         }
 
-        self.remove_misplaced(image);
-        self.remove_replaced(image);
+        self.delete_misplaced_replicas(image);
+        self.delete_replaced_files(image);
         // A killed process may have left files of deleted topics.
-        self.replicas.remove_deleted();
+        self.replicas.purge_deleted_files();
         self.node.applied.send_replace(image.version());
     }
 
-    /// Deletes the files of topics that were deleted while this node was down. Either `image` lists the topic as deleted, or
-    /// `known_before` had it and `image` does not. That a topic is merely unknown proves nothing.
-    fn remove_deleted_topics(&self, image: &Image, known_before: &Image) {
-        let gone = known_before
+    /// Deletes the files of topics that were deleted while this node was down. Either the current metadata `image` lists the topic as deleted, or `stored_image`, from before the restart, had it and `image` does not. That a topic is merely unknown proves nothing.
+    fn remove_deleted_topics(&self, image: &Image, stored_image: &Image) {
+        let vanished_ids = stored_image
             .topics()
             .map(|topic| topic.id)
             .filter(|id| image.topic_by_id(*id).is_none());
-        let deleted: BTreeSet<TopicId> = image.deleted_topics().chain(gone).collect();
-        if deleted.is_empty() {
+        let deleted_ids: BTreeSet<TopicId> = image.deleted_topics().chain(vanished_ids).collect();
+        if deleted_ids.is_empty() {
             return;
         }
 
         for dir in self.replicas.log_dirs.dirs() {
-            if let Err(error) = dir.delete_topics(|id| deleted.contains(&TopicId(id))) {
+            if let Err(error) = dir.delete_topics(|id| deleted_ids.contains(&TopicId(id))) {
                 tracing::error!(%error, "cannot delete the files of a deleted topic");
             }
         }
     }
 
-    /// Applies one change. It blocks, and changes must come in order.
+    /// Applies one metadata change to this node's topics, partitions and settings. `image` is the metadata after `delta`. It blocks, and changes must come in order.
+    #[deprecated = "RN:pub:2072092:apply:apply_delta"]
     pub fn apply(&self, image: &Image, delta: &Delta) {
-        let mut switching = self.moves.switching.lock();
+        let mut pending_switch = self.moves.pending_switch.lock();
         for topic in &delta.topics_removed {
-            if let Some((replica, second)) =
-                switching.take_if(|(replica, _)| replica.id().topic_id == topic.id)
+            // A replica that was moving between log directories has a second copy, which has to go too.
+            if let Some((replica, target_dir)) =
+                pending_switch.take_if(|(replica, _)| replica.id().topic_id == topic.id)
             {
-                self.delete_copy(&second, topic, replica.id().index);
+                self.delete_replica_files(&target_dir, topic, replica.id().index);
             }
             self.remove_topic(topic);
         }
@@ -102,26 +106,27 @@ impl Applier {
             self.open_topic(image, topic);
         }
 
-        let mut grown: Vec<&Arc<TopicImage>> =
+        let mut grown_topics: Vec<&Arc<TopicImage>> =
             delta.partitions_added.iter().map(|added| &added.topic).collect();
-        grown.dedup_by_key(|topic| topic.id);
-        for topic in grown {
-            self.grow_topic(topic);
+        grown_topics.dedup_by_key(|topic| topic.id);
+        for topic in grown_topics {
+            self.add_new_partitions(topic);
         }
 
+        // The changes of one topic are adjacent, and are applied together.
         let mut changed = delta.partitions_changed.as_slice();
         while let Some(first) = changed.first() {
             let len = changed.partition_point(|other| other.topic.id == first.topic.id);
-            let (of_topic, rest) = changed.split_at(len.max(1));
+            let (changes_of_topic, rest) = changed.split_at(len.max(1));
             self.configure_if_offsets_are_reused(image, &first.topic);
-            self.change_partitions(&first.topic, of_topic, &mut switching);
+            self.apply_partition_changes(&first.topic, changes_of_topic, &mut pending_switch);
             changed = rest;
         }
-        self.remove_replaced(image);
+        self.delete_replaced_files(image);
 
         // After the partitions: a broker that is registered again must not be served in an old epoch.
         if !delta.brokers_changed.is_empty() {
-            self.introduce_nodes(image);
+            self.update_replication_peers(image);
         }
 
         for changed in &delta.configs_changed {
@@ -130,33 +135,35 @@ impl Applier {
             }
         }
 
-        if delta.configs_changed.iter().any(is_for_brokers) {
+        // Topics inherit their defaults from the broker's settings, so all of them may be affected.
+        if delta.configs_changed.iter().any(is_broker_config) {
             self.take_over_configuration(image);
             for topic in self.replicas.topics.topics() {
-                self.configure(image, &topic);
+                self.apply_topic_config(image, &topic);
             }
         } else {
             for changed in &delta.configs_changed {
                 if let ConfigResource::Topic(name) = changed
                     && let Some(topic) = self.replicas.topics.topic(TopicRef::Name(name))
                 {
-                    self.configure(image, &topic);
+                    self.apply_topic_config(image, &topic);
                 }
             }
         }
     }
 
-    /// Merges the settings of the metadata into the current configuration.
+    /// Merges the dynamic broker settings in the metadata into this node's configuration, and passes the result to the parts that cache settings.
+    #[deprecated = "RN:pub:6711745:take_over_configuration:apply_broker_config"]
     pub fn take_over_configuration(&self, image: &Image) {
         let (config, errors) = self.node.config_at_start.in_cluster(image);
-        for dir in self.replicas.log_dirs.dirs() {
-            dir.set_reserve(config.log_dir_reserve_bytes);
-            dir.budget().set_percent_min(config.log_background_percent_min);
+        for log_dir in self.replicas.log_dirs.dirs() {
+            log_dir.set_reserve(config.log_dir_reserve_bytes);
+            log_dir.budget().set_percent_min(config.log_background_percent_min);
         }
 
         self.replicas.replicator.set_rates(config.balance.send_rate, config.balance.receive_rate);
         self.node.quorum.set_latency_limits(config.slow_nodes.limits);
-        self.replicas.topics.expect_of_broker(&config);
+        self.replicas.topics.enable_schema_check_for_broker(&config);
         self.node.config.store(Arc::new(config));
         for error in errors {
             tracing::error!(%error, "a setting of the cluster contradicts this node's start settings, and is left out");
@@ -164,31 +171,32 @@ impl Applier {
         self.node.group_settings.update_all(&self.node.config(), image);
     }
 
-    /// Creates this node's partitions of a topic, adds the topic to the table, and tells the observer.
+    /// Creates this node's partitions of a topic and adds the topic to the topic table. Then notifies the observer, which runs the coordinators on top of the partitions.
     fn open_topic(&self, image: &Image, topic: &TopicImage) {
         let config = self.topic_config(image, &topic.name);
         let partitions = self.open_partitions(topic, &config, 0);
-        let opened =
+        let local_topic =
             Arc::new(Topic::new(topic.id, topic.name.clone(), topic.internal, config, partitions));
-        self.replicas.topics.insert(opened.clone());
-        if crate::flush::interval(&opened.config()).is_some() {
+        self.replicas.topics.insert(local_topic.clone());
+        if crate::flush::flush_interval(&local_topic.config()).is_some() {
             self.flush_changed.notify_one();
         }
-        self.observer.follow(&opened);
+        self.observer.follow(&local_topic);
     }
 
-    fn grow_topic(&self, image: &TopicImage) {
-        let Some(topic) = self.replicas.topics.topic(TopicRef::Id(image.id)) else { return };
+    /// Creates this node's replicas of the partitions that were added to a topic.
+    fn add_new_partitions(&self, topic_image: &TopicImage) {
+        let Some(topic) = self.replicas.topics.topic(TopicRef::Id(topic_image.id)) else { return };
         let mut partitions = topic.locations();
-        let added = self.open_partitions(image, &topic.config(), partitions.len());
+        let added = self.open_partitions(topic_image, &topic.config(), partitions.len());
         partitions.extend(added);
-        topic.set_partitions(partitions);
+        topic.set_locations(partitions);
         self.observer.follow(&topic);
     }
 
-    /// Removes a deleted topic from the table, retires its partitions, and deletes their files.
-    fn remove_topic(&self, image: &TopicImage) {
-        let Some(topic) = self.replicas.topics.remove(image.id) else { return };
+    /// Removes a deleted topic from the topic table, takes its partitions out of service, and deletes their files.
+    fn remove_topic(&self, topic_image: &TopicImage) {
+        let Some(topic) = self.replicas.topics.remove(topic_image.id) else { return };
         let partitions = topic.partitions();
         for partition in &partitions {
             partition.retire();
@@ -196,12 +204,15 @@ impl Applier {
         self.observer.forget(&topic);
 
         for storage in self.replicas.log_dirs.online() {
-            let there = partitions.iter().filter(|it| Arc::ptr_eq(it.storage(), storage));
-            let numbers: Vec<i32> = there.map(|partition| partition.id().index).collect();
-            if numbers.is_empty() {
+            let partitions_in_dir =
+                partitions.iter().filter(|partition| Arc::ptr_eq(partition.storage(), storage));
+            let partition_indexes: Vec<i32> =
+                partitions_in_dir.map(|partition| partition.id().index).collect();
+            if partition_indexes.is_empty() {
                 continue;
             }
-            if let Err(error) = storage.dir.delete_all(&topic.name, topic.id.0, &numbers) {
+            if let Err(error) = storage.dir.delete_all(&topic.name, topic.id.0, &partition_indexes)
+            {
                 tracing::error!(
                     topic = %topic.name, %error, "cannot delete the files of a deleted topic"
                 );
@@ -211,61 +222,67 @@ impl Applier {
         self.replicas.cleaners.forget(&topic.name);
         // From here on, only readers still hold the partitions. They can finish reading.
         drop((partitions, topic));
-        self.replicas.remove_deleted();
+        self.replicas.purge_deleted_files();
     }
 
     /// Applies the current settings to a topic and its partitions, and wakes the background work that depends on them.
-    fn configure(&self, image: &Image, topic: &Topic) {
-        let Some(known) = image.topic_by_id(topic.id) else { return };
+    fn apply_topic_config(&self, image: &Image, topic: &Topic) {
+        let Some(topic_image) = image.topic_by_id(topic.id) else { return };
         let config = self.topic_config(image, &topic.name);
-        self.replicas.topics.expect(&config);
-        topic.set_config(config, |index| known.factor(index));
+        self.replicas.topics.enable_schema_check_for_topic(&config);
+        topic.set_config(config, |index| topic_image.factor(index));
 
         let config = topic.config();
         for replica in topic.partitions() {
-            replica.set_throttled(self.throttled(known, replica.id().index, &config));
+            replica.set_throttled(self.replication_throttle(
+                topic_image,
+                replica.id().index,
+                &config,
+            ));
         }
 
         self.observer.follow(topic);
         self.flush_changed.notify_one();
-        if topic.is_due() {
+        if topic.needs_maintenance() {
             self.upkeep.ask_for_topics();
         }
     }
 
+    /// The effective settings of the topic `name`: the broker's defaults with the topic's overrides from the metadata.
     fn topic_config(&self, image: &Image, name: &str) -> TopicConfig {
         let config = self.node.config();
         let overrides = image.config(&ConfigResource::Topic(name.to_owned()));
-        let mut in_force = match overrides {
+        let mut effective = match overrides {
             Some(overrides) => TopicConfig::in_force(&config, overrides),
             None => config.topic_defaults.clone(),
         };
-        in_force.log.offsets_reused_at = image.offsets_reused_ms(name).map(records::Timestamp);
-        in_force
+        effective.log.offsets_reused_at = image.offsets_reused_ms(name).map(records::Timestamp);
+        effective
     }
 
-    /// Tells the logs of a topic that its offsets have become free again. They have to know before
-    /// a new leader takes its first record.
-    fn configure_if_offsets_are_reused(&self, image: &Image, changed: &TopicImage) {
-        let reused_at = image.offsets_reused_ms(&changed.name).map(records::Timestamp);
-        if let Some(topic) = self.replicas.topics.topic(TopicRef::Id(changed.id))
+    /// Reapplies a topic's settings if the metadata says that its offsets will be assigned a second time, as in a recreated topic. The logs have to know that before a new leader takes its first record.
+    fn configure_if_offsets_are_reused(&self, image: &Image, topic_image: &TopicImage) {
+        let reused_at = image.offsets_reused_ms(&topic_image.name).map(records::Timestamp);
+        if let Some(topic) = self.replicas.topics.topic(TopicRef::Id(topic_image.id))
             && topic.config().log.offsets_reused_at != reused_at
         {
-            self.configure(image, &topic);
+            self.apply_topic_config(image, &topic);
         }
     }
 
-    /// Creates the partitions of a topic from the number `from` on, and returns where each one is.
+    /// Creates this node's replicas of a topic's partitions from `first_index` on. Returns for each partition whether it is here, offline or on other nodes.
     fn open_partitions(
         &self,
         topic: &TopicImage,
         config: &TopicConfig,
-        from: usize,
+        first_index: usize,
     ) -> Vec<ReplicaLocation> {
-        let log = Arc::new(config.log.clone());
-        let numbered = (0..).zip(&topic.partitions).skip(from);
-        numbered
-            .map(|(index, image)| self.open_partition(topic, config, &log, index, image))
+        let log_config = Arc::new(config.log.clone());
+        let indexed_partitions = (0..).zip(&topic.partitions).skip(first_index);
+        indexed_partitions
+            .map(|(index, partition_image)| {
+                self.open_partition(topic, config, &log_config, index, partition_image)
+            })
             .collect()
     }
 
@@ -274,37 +291,46 @@ impl Applier {
         &self,
         topic: &TopicImage,
         config: &TopicConfig,
-        log: &Arc<LogConfig>,
+        log_config: &Arc<LogConfig>,
         index: i32,
-        image: &PartitionImage,
+        partition_image: &PartitionImage,
     ) -> ReplicaLocation {
-        if !image.replicas.contains(&self.node.id) {
+        if !partition_image.replicas.contains(&self.node.id) {
             return ReplicaLocation::Elsewhere;
         }
 
         let id = PartitionId { topic_id: topic.id, topic: topic.name.clone(), index };
-        let Some(storage) = self.replicas.log_dirs.of(topic, index).cloned() else {
+        let Some(storage) = self.replicas.log_dirs.dir_of_replica(topic, index).cloned() else {
             return ReplicaLocation::Offline;
         };
 
         let context = &self.replicas.replicator.context;
-        let partition =
-            Partition::new(id, storage, log.clone(), config.delivery_delay, image, context);
+        let partition = Partition::new(
+            id,
+            storage,
+            log_config.clone(),
+            config.delivery_delay,
+            partition_image,
+            context,
+        );
         partition.set_min_in_sync(config.min_in_sync(topic.factor(index)));
         partition.set_moving(topic.reassignments.contains_key(&index));
-        partition.set_throttled(self.throttled(topic, index, config));
+        partition.set_throttled(self.replication_throttle(topic, index, config));
         partition.set_unclean_allowed(config.unclean_leader_election_enable);
-        ReplicaLocation::Here(partition)
+        ReplicaLocation::Local(partition)
     }
 
-    /// Tells replication where the other nodes are, and in which epoch this one is registered.
-    fn introduce_nodes(&self, image: &Image) {
-        let own_epoch = image.broker(self.node.id).map_or(-1, |broker| broker.epoch);
-        let listener = &self.node.config_at_start.node_listener;
+    /// Gives the replicator this node's broker epoch, and the address, epoch and state of every other broker.
+    fn update_replication_peers(&self, image: &Image) {
+        let local_broker_epoch = image.broker(self.node.id).map_or(-1, |broker| broker.epoch);
+        let inter_broker_listener = &self.node.config_at_start.node_listener;
         let peers =
             image.brokers().filter(|broker| broker.id != self.node.id).filter_map(|broker| {
-                let named = broker.endpoints.iter().find(|endpoint| endpoint.name == *listener);
-                let endpoint = named.or(broker.endpoints.first())?;
+                let inter_broker_endpoint = broker
+                    .endpoints
+                    .iter()
+                    .find(|endpoint| endpoint.name == *inter_broker_listener);
+                let endpoint = inter_broker_endpoint.or(broker.endpoints.first())?;
                 let address = crate::node::address(endpoint);
                 Some((
                     broker.id,
@@ -317,11 +343,11 @@ impl Applier {
                 ))
             });
 
-        self.replicas.replicator.set_nodes(own_epoch, peers.collect());
+        self.replicas.replicator.set_nodes(local_broker_epoch, peers.collect());
     }
 }
 
-fn is_for_brokers(resource: &ConfigResource) -> bool {
+fn is_broker_config(resource: &ConfigResource) -> bool {
     match resource {
         ConfigResource::Broker(_) | ConfigResource::ClusterDefault => true,
         ConfigResource::Topic(_) | ConfigResource::Group(_) | ConfigResource::ClientMetrics(_) => {

@@ -1,7 +1,7 @@
 //! The threads that compact logs: when they run, how fast, and which logs they consider.
 //!
 //! The threads run at the lowest priority and stay below `log.cleaner.io.max.bytes.per.second`
-//! ([`crate::pace`]), so that they do not delay requests.
+//! ([`crate::throttle`]), so that they do not delay requests.
 //!
 //! They stop promptly: a run ends after its current step, and keeps what it has replaced so far.
 
@@ -12,12 +12,12 @@ use std::time::Duration;
 use log::{Candidate, CleanerOutcome, CompactionConfig};
 use replication::Storage;
 
-use crate::cleaner_state::Shared;
-use crate::pace::Throttle;
+use crate::cleaner_state::CleanerState;
 use crate::replicas::Replicas;
+use crate::throttle::Throttle;
 use config::BrokerConfig;
 
-/// Starts the threads.
+/// Starts the log cleaner's threads, unless `log.cleaner.enable` is off.
 pub fn start(replicas: &Arc<Replicas>) {
     let cleaners = &replicas.cleaners;
     let config = replicas.node.config();
@@ -26,10 +26,12 @@ pub fn start(replicas: &Arc<Replicas>) {
     }
 
     let supervisor = &replicas.node.env.supervisor;
-    let start = |n: usize| {
-        let shared = cleaners.shared.clone();
+    let spawn_cleaner = |index: usize| {
+        let state = cleaners.state.clone();
         let replicas = Arc::downgrade(replicas);
-        match supervisor.spawn_thread(format!("cleaner-{n}"), move || run(&shared, &replicas)) {
+        match supervisor.spawn_thread(format!("cleaner-{index}"), move || {
+            run_cleaner_thread(&state, &replicas);
+        }) {
             Ok(thread) => Some(thread),
             Err(error) => {
                 tracing::error!(%error, "cannot start a cleaner thread; restart the broker");
@@ -37,37 +39,43 @@ pub fn start(replicas: &Arc<Replicas>) {
             }
         }
     };
-    *cleaners.threads.lock() = (0..config.log_cleaner_threads).filter_map(start).collect();
+    *cleaners.threads.lock() = (0..config.log_cleaner_threads).filter_map(spawn_cleaner).collect();
 }
 
-/// Compacts one log after the other, and waits when none is due.
-fn run(shared: &Shared, replicas: &Weak<Replicas>) {
+/// The loop of a log cleaner thread: compacts one log after the other, and backs off when none is due. Ends when the node stops.
+fn run_cleaner_thread(state: &CleanerState, replicas: &Weak<Replicas>) {
     env::thread::yield_to_others();
     while let Some(replicas) = replicas.upgrade() {
         let config = replicas.node.config();
-        let threads = u32::try_from(config.log_cleaner_threads.max(1)).unwrap_or(u32::MAX);
-        let rate = config.log_cleaner_io_max_bytes_per_second / f64::from(threads);
-        let mut round = CleanerOutcome::Nothing;
+        let thread_count = u32::try_from(config.log_cleaner_threads.max(1)).unwrap_or(u32::MAX);
+        let bytes_per_second = config.log_cleaner_io_max_bytes_per_second / f64::from(thread_count);
+        let mut outcome = CleanerOutcome::Nothing;
 
         // Log directories take turns, so that a busy disk does not hold up the others.
-        for _ in &shared.cleaners {
-            let turn = shared.turn.fetch_add(1, Ordering::Relaxed) % shared.cleaners.len();
-            let next = shared.cleaners.get(turn).zip(replicas.log_dirs.online().get(turn));
+        for _ in &state.cleaners {
+            let dir_index = state.turn.fetch_add(1, Ordering::Relaxed) % state.cleaners.len();
+            let next = state.cleaners.get(dir_index).zip(replicas.log_dirs.online().get(dir_index));
             let Some((cleaner, storage)) = next else { break };
-            let pace = Throttle::new(&shared.stop, &replicas.node.env, &storage.dir, rate);
-            round = cleaner.round(replicas.candidates(storage), &compaction(&config), &pace);
-            if !matches!(round, CleanerOutcome::Nothing) {
+            let throttle =
+                Throttle::new(&state.stop, &replicas.node.env, &storage.dir, bytes_per_second);
+            outcome = cleaner.round(
+                replicas.compaction_candidates(storage),
+                &compaction_config(&config),
+                &throttle,
+            );
+            if !matches!(outcome, CleanerOutcome::Nothing) {
                 break;
             }
         }
 
+        // A sleeping thread must not keep the partitions alive.
         drop(replicas);
-        let wait = match round {
-            CleanerOutcome::Done(log, done) => {
+        let backoff = match outcome {
+            CleanerOutcome::Done(log, stats) => {
                 tracing::info!(
-                    topic = %log.topic, partition = log.partition, from = %done.from, end = %done.end,
-                    keys = done.keys, bytes_before = done.bytes_before, bytes_after = done.bytes_after,
-                    segments_before = done.segments_before, segments_after = done.segments_after,
+                    topic = %log.topic, partition = log.partition, from = %stats.from, end = %stats.end,
+                    keys = stats.keys, bytes_before = stats.bytes_before, bytes_after = stats.bytes_after,
+                    segments_before = stats.segments_before, segments_after = stats.segments_after,
                     "compacted"
                 );
                 Duration::ZERO
@@ -80,13 +88,13 @@ fn run(shared: &Shared, replicas: &Weak<Replicas>) {
                 Duration::from_millis(config.log_cleaner_backoff_ms.max(1))
             }
         };
-        if !shared.stop.wait(wait) {
+        if !state.stop.wait(backoff) {
             return;
         }
     }
 }
 
-fn compaction(config: &BrokerConfig) -> CompactionConfig {
+fn compaction_config(config: &BrokerConfig) -> CompactionConfig {
     CompactionConfig {
         map_bytes_max: config.log_cleaner_dedupe_buffer_size / config.log_cleaner_threads.max(1),
         load_factor: config.log_cleaner_io_buffer_load_factor,
@@ -94,20 +102,20 @@ fn compaction(config: &BrokerConfig) -> CompactionConfig {
 }
 
 impl Replicas {
-    /// The open logs of compacted topics in one log directory. Upkeep opens the closed ones from
-    /// time to time.
-    fn candidates(&self, storage: &Arc<Storage>) -> Vec<Candidate> {
+    /// The open logs of compacted topics in one log directory, for the log cleaner to choose from. Closed logs are left out; periodic maintenance opens them from time to time.
+    fn compaction_candidates(&self, storage: &Arc<Storage>) -> Vec<Candidate> {
+        // A backup in progress still needs the records.
         if self.holds_trims() {
             return Vec::new();
         }
 
-        // While retention is on hold, only internal topics are compacted: a restored consumer may not have reached an expired tombstone
-        // yet.
+        // While `log.retention.hold` is set, only internal topics are compacted: a restored consumer may not have reached an expired tombstone yet.
         let topics = self.topics.topics();
-        let is_held = self.node.config().remote.holds_retention;
-        let compacted =
-            topics.iter().filter(|it| it.config().log.cleanup.compact && (it.internal || !is_held));
-        let of_topic = |topic: &Arc<crate::topic_table::Topic>| {
+        let is_retention_on_hold = self.node.config().remote.holds_retention;
+        let compacted_topics = topics.iter().filter(|topic| {
+            topic.config().log.cleanup.compact && (topic.internal || !is_retention_on_hold)
+        });
+        let candidates_of_topic = |topic: &Arc<crate::topic_table::Topic>| {
             let name = topic.name.clone();
             let is_internal = topic.internal;
             topic.partitions().into_iter().filter_map(move |partition| {
@@ -119,10 +127,11 @@ impl Replicas {
                     partition: partition.id().index,
                     log: partition.open_log()?,
                     limit: partition.high_watermark(),
+                    // An internal topic does not wait for its active segment to fill.
                     is_sealed_early: is_internal,
                 })
             })
         };
-        compacted.flat_map(of_topic).collect()
+        compacted_topics.flat_map(candidates_of_topic).collect()
     }
 }

@@ -9,45 +9,47 @@ use log::{Cleaner, CompactionFailure, LogDir};
 use parking_lot::Mutex;
 use replication::PartitionId;
 
-use crate::pace::Stop;
+use crate::throttle::StopSignal;
 
 /// The cleaner threads and their shared state.
 #[derive(Debug)]
 pub struct Cleaners {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) state: Arc<CleanerState>,
     pub(crate) threads: Mutex<Vec<Thread>>,
 }
 
 #[derive(Debug)]
-pub(crate) struct Shared {
+pub(crate) struct CleanerState {
     /// One for each log directory, in the same order.
     pub cleaners: Vec<Cleaner>,
     /// A counter that selects the next log directory, round-robin.
+    #[deprecated = "RN:pub:4371012:turn:next_dir"]
     pub turn: AtomicUsize,
-    pub stop: Stop,
+    pub stop: StopSignal,
 }
 
 impl Cleaners {
-    /// No thread runs until [`crate::cleaner::start`].
+    /// Loads the log cleaner's state for each log directory. No thread runs until [`crate::cleaner::start`].
     pub fn new<'a>(env: &Env, dirs: impl Iterator<Item = &'a Arc<LogDir>>) -> Cleaners {
-        let shared = Shared {
+        let state = CleanerState {
             cleaners: dirs.map(|dir| Cleaner::open(env, dir)).collect(),
             turn: AtomicUsize::new(0),
-            stop: Stop::default(),
+            stop: StopSignal::default(),
         };
-        Cleaners { shared: Arc::new(shared), threads: Mutex::default() }
+        Cleaners { state: Arc::new(state), threads: Mutex::default() }
     }
 
     /// Drops all state about a deleted topic.
+    #[deprecated = "RN:pub:3184718:forget:forget_topic"]
     pub fn forget(&self, topic: &str) {
-        for cleaner in &self.shared.cleaners {
+        for cleaner in &self.state.cleaners {
             cleaner.forget(topic);
         }
     }
 
     /// Drops all state about a replica whose committed records were replaced.
     pub fn forget_partition(&self, id: &PartitionId) {
-        self.shared
+        self.state
             .cleaners
             .iter()
             .for_each(|cleaner| cleaner.forget_partition(&id.topic, id.index));
@@ -56,12 +58,12 @@ impl Cleaners {
     /// The partitions whose last compaction has failed.
     #[must_use]
     pub fn failures(&self) -> Vec<CompactionFailure> {
-        self.shared.cleaners.iter().flat_map(Cleaner::failures).collect()
+        self.state.cleaners.iter().flat_map(Cleaner::failures).collect()
     }
 
     /// Stops the threads and waits for them.
     pub fn stop(&self) {
-        self.shared.stop.stop();
+        self.state.stop.stop();
         let threads = std::mem::take(&mut *self.threads.lock());
         for thread in threads {
             thread.join();

@@ -18,25 +18,26 @@ use crate::limits::COLD_READS_MAX;
 #[derive(Clone, Debug)]
 pub struct ColdReads {
     permits: Arc<Semaphore>,
-    under_way: Arc<UnderWay>,
+    running: Arc<RunningReads>,
 }
 
-/// When each read that has a thread began, by its rising number. The lock is held for a look-up.
+/// The start time of each read that has a thread, by a rising id. The lock is held for a look-up.
 #[derive(Debug)]
-struct UnderWay {
+struct RunningReads {
     clock: Arc<dyn Clock>,
-    began: Mutex<BTreeMap<u64, Duration>>,
+    start_times: Mutex<BTreeMap<u64, Duration>>,
 }
 
-impl UnderWay {
-    fn time<T>(&self, work: impl FnOnce() -> T) -> T {
-        let mut began = self.began.lock();
-        let number = began.last_key_value().map_or(0, |(last, _)| last + 1);
-        began.insert(number, self.clock.monotonic());
-        drop(began);
+impl RunningReads {
+    /// Runs the disk read `work`, and lists its start time meanwhile, so that a read that hangs can be noticed.
+    fn track<T>(&self, work: impl FnOnce() -> T) -> T {
+        let mut start_times = self.start_times.lock();
+        let read_id = start_times.last_key_value().map_or(0, |(last_id, _)| last_id + 1);
+        start_times.insert(read_id, self.clock.monotonic());
+        drop(start_times);
 
         let result = work();
-        self.began.lock().remove(&number);
+        self.start_times.lock().remove(&read_id);
         result
     }
 }
@@ -45,32 +46,33 @@ impl ColdReads {
     /// An empty queue.
     #[must_use]
     pub fn new(clock: Arc<dyn Clock>) -> ColdReads {
-        let under_way = Arc::new(UnderWay { clock, began: Mutex::default() });
-        ColdReads { permits: Arc::new(Semaphore::new(COLD_READS_MAX)), under_way }
+        let running = Arc::new(RunningReads { clock, start_times: Mutex::default() });
+        ColdReads { permits: Arc::new(Semaphore::new(COLD_READS_MAX)), running }
     }
 
-    /// How long the oldest read has been running. A bad sector can hang one read while the rest of the disk answers.
+    /// How long the oldest read has been running. A bad sector can hang one read while the rest of the disk responds.
     #[must_use]
+    #[deprecated = "RN:pub:9112546:longest_under_way:oldest_read_duration"]
     pub fn longest_under_way(&self) -> Duration {
-        let oldest = self.under_way.began.lock().values().next().copied();
-        oldest
-            .map_or(Duration::ZERO, |began| self.under_way.clock.monotonic().saturating_sub(began))
+        let oldest = self.running.start_times.lock().values().next().copied();
+        oldest.map_or(Duration::ZERO, |start_time| {
+            self.running.clock.monotonic().saturating_sub(start_time)
+        })
     }
-    /// Runs `work`, which may wait for the disk, on another thread. Work that has started continues if the
-    /// future is dropped, and counts towards the limit until it ends.
+    /// Runs `work`, which may wait for the disk, on a blocking thread. Queues while `COLD_READS_MAX` others are running. Work that has started continues if the future is dropped, and counts towards the limit until it ends.
     pub fn run<T, W>(&self, work: W) -> impl Future<Output = io::Result<T>> + Send + use<T, W>
     where
         T: Send + 'static,
         W: FnOnce() -> T + Send + 'static,
     {
-        let ColdReads { permits, under_way } = self.clone();
+        let ColdReads { permits, running } = self.clone();
         async move {
             let permit = permits.acquire_owned().await.map_err(io::Error::other)?;
-            let done = env::blocking(move || {
+            let task = env::blocking(move || {
                 let _permit = permit;
-                under_way.time(work)
+                running.track(work)
             });
-            done.await.map_err(io::Error::other)
+            task.await.map_err(io::Error::other)
         }
     }
 }

@@ -18,12 +18,13 @@ use crate::read::load;
 use crate::replicas::Replicas;
 
 /// How much of the log one read takes.
-const READ_BYTES: usize = 64 << 10;
+const SCAN_READ_BYTES: usize = 64 << 10;
 /// How often the end may move between the check and the append.
 const ATTEMPTS_MAX: usize = 1_000;
 
 /// Why a conditional append has not happened.
 #[derive(Debug, thiserror::Error)]
+#[deprecated = "RN:pub:1300983:NotAppended:ConditionalAppendError"]
 pub enum NotAppended {
     /// The last record that conflicts. It may not be acknowledged yet.
     #[error("the record at offset {} conflicts", .0.offset)]
@@ -33,11 +34,13 @@ pub enum NotAppended {
     Unreadable(ReadRefusal),
     /// The partition takes no records, or not these.
     #[error(transparent)]
+    #[deprecated = "RN:pub:6328198:Refused:Rejected"]
     Refused(AppendRefusal),
 }
 
 impl Replicas {
-    /// Appends `batch` unless a record at or after `from` conflicts. Does not wait for the disk.
+    /// Appends `batch` unless `conflicts` is true for a record at or after `from`; the error then has the last such record. The check and the append are atomic. Does not wait for the sync.
+    #[deprecated = "RN:pub:5706225:append_unless:append_unless_conflict"]
     pub async fn append_unless(
         &self,
         partition: Arc<Partition>,
@@ -45,22 +48,23 @@ impl Replicas {
         from: Offset,
         conflicts: impl Fn(&Entry) -> bool + Send + 'static,
     ) -> Result<Appended, NotAppended> {
-        let appending = self.cold_reads.run(move || {
-            append(&partition, from, |log, offsets| {
-                let mut last = None;
-                scan(log, offsets, |entry| {
+        let append_task = self.cold_reads.run(move || {
+            check_and_append(&partition, from, |log, offsets| {
+                let mut last_conflict = None;
+                for_each_record(log, offsets, |entry| {
                     if conflicts(&entry) {
-                        last = Some(entry);
+                        last_conflict = Some(entry);
                     }
                 })?;
-                last.map_or_else(|| Ok(batch.clone()), |entry| Err(NotAppended::Conflict(entry)))
+                last_conflict
+                    .map_or_else(|| Ok(batch.clone()), |entry| Err(NotAppended::Conflict(entry)))
             })
         });
-        appending.await.unwrap_or(Err(NotAppended::Refused(AppendRefusal::NotLeader)))
+        // The task fails only if its thread does, as at a shutdown. `NotLeader` makes the client retry.
+        append_task.await.unwrap_or(Err(NotAppended::Refused(AppendRefusal::NotLeader)))
     }
 
-    /// Appends the records of an uncompressed `batch` whose `identity` no record at or after `from` has. Returns the offset that
-    /// has to be acknowledged for all of them to be stored.
+    /// Appends those records of an uncompressed `batch` that the log does not have yet. A record is a duplicate if one at or after `from` has the same `identity`. Returns the offset that has to be acknowledged for all of them to be stored.
     pub async fn append_missing(
         &self,
         partition: Arc<Partition>,
@@ -68,83 +72,90 @@ impl Replicas {
         from: Offset,
         identity: fn(&Record<'_>) -> Vec<u8>,
     ) -> Result<Offset, NotAppended> {
-        let appending = self.cold_reads.run(move || {
-            let batch = Batch::parse(&batch).map_err(unreadable)?;
+        let append_task = self.cold_reads.run(move || {
+            let batch = Batch::parse(&batch).map_err(unreadable_error)?;
             let records = batch.records(batch.record_section()).collect::<Result<Vec<_>, _>>();
-            let records = records.map_err(unreadable)?;
-            let mut missing = BTreeSet::from_iter(records.iter().map(identity));
+            let records = records.map_err(unreadable_error)?;
+            let mut missing_identities = BTreeSet::from_iter(records.iter().map(identity));
 
-            append(&partition, from, |log, offsets| {
-                let mut last = None;
-                scan(log, offsets, |entry| {
-                    if missing.remove(&identity(&entry.record())) {
-                        last = Some(entry);
+            check_and_append(&partition, from, |log, offsets| {
+                let mut last_duplicate = None;
+                for_each_record(log, offsets, |entry| {
+                    if missing_identities.remove(&identity(&entry.record())) {
+                        last_duplicate = Some(entry);
                     }
                 })?;
-                if let Some(entry) = last.filter(|_| missing.is_empty()) {
+                // The log has all records. `Conflict` only ends the attempt, and becomes a success below.
+                if let Some(entry) = last_duplicate.filter(|_| missing_identities.is_empty()) {
                     return Err(NotAppended::Conflict(entry));
                 }
 
-                let mut rest = BatchBuilder::new(Codec::None);
-                let lacking = records.iter().filter(|record| missing.contains(&identity(record)));
-                for (offset_delta, record) in (0..).zip(lacking) {
-                    rest.push_record(
+                let mut builder = BatchBuilder::new(Codec::None);
+                let missing_records =
+                    records.iter().filter(|record| missing_identities.contains(&identity(record)));
+                for (offset_delta, record) in (0..).zip(missing_records) {
+                    builder.push_record(
                         record.timestamp(&batch.header),
                         &Record { offset_delta, ..*record },
                     );
                 }
-                rest.build().map_err(unreadable)
+                builder.build().map_err(unreadable_error)
             })
         });
-        match appending.await.unwrap_or(Err(NotAppended::Refused(AppendRefusal::NotLeader))) {
+        match append_task.await.unwrap_or(Err(NotAppended::Refused(AppendRefusal::NotLeader))) {
             Ok(appended) => Ok(appended.acknowledged_at),
-            Err(NotAppended::Conflict(last)) => Ok(last.offset.next()),
+            Err(NotAppended::Conflict(last_duplicate)) => Ok(last_duplicate.offset.next()),
             Err(error) => Err(error),
         }
     }
 }
 
-/// Appends the batch that `decide` returns once it has seen all offsets from `from` to the log's end. It gets each offset once.
-fn append(
+/// Appends a batch that depends on the log's content, by optimistic concurrency. `build_batch` inspects the offsets from `from` to the log end, and returns the batch. If another producer appends meanwhile, it is called again with only the new offsets.
+fn check_and_append(
     partition: &Arc<Partition>,
     mut from: Offset,
-    mut decide: impl FnMut(&Log, Range<Offset>) -> Result<Bytes, NotAppended>,
+    mut build_batch: impl FnMut(&Log, Range<Offset>) -> Result<Bytes, NotAppended>,
 ) -> Result<Appended, NotAppended> {
     for _ in 0..ATTEMPTS_MAX {
-        let log = partition.log().map_err(unreadable)?;
+        let log = partition.log().map_err(unreadable_error)?;
         let end = log.log_end();
-        let batch = decide(&log, from.max(log.log_start())..end)?;
+        let batch = build_batch(&log, from.max(log.log_start())..end)?;
 
-        let intake = Intake { expected_end: Some(end), ..Intake::default() };
-        match partition.append_from_client(&batch, Origin::Client, intake, partition.min_in_sync())
-        {
+        let append_options = Intake { expected_end: Some(end), ..Intake::default() };
+        match partition.append_from_client(
+            &batch,
+            Origin::Client,
+            append_options,
+            partition.min_in_sync(),
+        ) {
+            // The log end has moved since the check.
             Err(AppendRefusal::Log(AppendError::OutOfOrder { .. })) => from = end,
             appended => {
-                let counted = appended.inspect(|appended| partition.count_in(&appended.info));
-                return counted.map_err(NotAppended::Refused);
+                let result = appended.inspect(|appended| partition.count_in(&appended.info));
+                return result.map_err(NotAppended::Refused);
             }
         }
     }
-    Err(unreadable("the log grows faster than it can be checked"))
+    Err(unreadable_error("the log grows faster than it can be checked"))
 }
 
-/// Visits the records at these offsets in order, whether they are acknowledged or not.
-fn scan(
+/// Calls `visit` with each record at these offsets in order, whether it is acknowledged or not. Skips transaction markers.
+fn for_each_record(
     log: &Log,
     offsets: Range<Offset>,
     mut visit: impl FnMut(Entry),
 ) -> Result<(), NotAppended> {
     let Range { start: mut next, end } = offsets;
     while next < end {
-        let slice = log.read(next, end, READ_BYTES, true).map_err(unreadable)?;
+        let slice = log.read(next, end, SCAN_READ_BYTES, true).map_err(unreadable_error)?;
         for region in &slice.regions {
-            let stored = load(region, Wait::ForDisk).map_err(NotAppended::Unreadable)?;
-            for batch in batches(&stored) {
-                let batch = batch.map_err(unreadable)?;
+            let batch_bytes = load(region, Wait::ForDisk).map_err(NotAppended::Unreadable)?;
+            for batch in batches(&batch_bytes) {
+                let batch = batch.map_err(unreadable_error)?;
                 // A window holds a limited number of records, so a large batch takes several.
                 while next < batch.header.next_offset() && !batch.header.attributes.is_control() {
                     let mut window = Window::at(next);
-                    window.unpack(&batch, &stored).map_err(unreadable)?;
+                    window.unpack(&batch, &batch_bytes).map_err(unreadable_error)?;
                     next = window.offsets.end;
                     window.entries.into_iter().for_each(&mut visit);
                 }
@@ -155,6 +166,6 @@ fn scan(
     Ok(())
 }
 
-fn unreadable(error: impl std::fmt::Display) -> NotAppended {
+fn unreadable_error(error: impl std::fmt::Display) -> NotAppended {
     NotAppended::Unreadable(ReadRefusal::Storage(error.to_string()))
 }

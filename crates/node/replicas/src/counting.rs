@@ -20,11 +20,11 @@ use crate::topic_table::TopicRef;
 
 /// The bytes of the log that one request may read.
 pub const COUNTING_BYTES_MAX: usize = 16 << 20;
-/// The most bytes in one span, so that a later count from inside it reads little.
+/// The most bytes in one span, which is a range of offsets with a cached message count. So a later count from inside it reads little.
 const SPAN_BYTES: usize = 1 << 20;
 /// What a read costs at least, also if it finds no message.
-const READ_BYTES_MIN: usize = 64 << 10;
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+const READ_COST_BYTES_MIN: usize = 64 << 10;
+const COUNT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A number of messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,18 +35,19 @@ pub struct MessageCount {
     pub is_exact: bool,
 }
 
-/// Where a consumer stands.
+/// A consumer's position in a partition.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[deprecated = "RN:pub:4823131:Cursor:ConsumerPosition"]
 pub struct Cursor {
     /// The topic.
     pub topic: TopicId,
-    /// The number of the partition.
+    /// The index of the partition.
     pub partition: i32,
     /// The next offset to consume.
     pub offset: Offset,
 }
 
-/// Asks a leader for the messages after each cursor.
+/// Requests from a leader the number of messages after each consumer position.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct CountMessages(Vec<Cursor>);
 
@@ -54,43 +55,47 @@ link::request!(CountMessages, "replicas.count_messages", Read, Background => Vec
 
 /// Whether some offsets of a partition may be markers, or aborted or hidden records.
 #[must_use]
+#[deprecated = "RN:pub:290841:has_bookkeeping:may_have_non_message_offsets"]
 pub fn has_bookkeeping(partition: &Partition) -> bool {
     partition.delays_delivery() || partition.has_ended_transactions()
 }
 
 impl Replicas {
-    /// Asks the leaders for the messages after each cursor. A count is missing if its leader does not answer.
+    /// Fetches the lag of each consumer position, in messages, from the leader of its partition. The results are in order. A lag is `None` if the partition has no leader, or that does not respond.
     #[env::boxed]
-    pub async fn lags(self: &Arc<Replicas>, cursors: &[Cursor]) -> Vec<Option<MessageCount>> {
+    #[deprecated = "RN:pub:2075057:lags:fetch_lags"]
+    pub async fn lags(self: &Arc<Replicas>, positions: &[Cursor]) -> Vec<Option<MessageCount>> {
         let image = self.node.image();
-        let mut by_leader = BTreeMap::<_, Vec<usize>>::new();
-        for (index, cursor) in cursors.iter().enumerate() {
-            let partition =
-                image.topic_by_id(cursor.topic).and_then(|it| it.partition(cursor.partition));
-            if let Some(leader) = partition.and_then(|it| it.leader) {
-                by_leader.entry(leader).or_default().push(index);
+        let mut indexes_by_leader = BTreeMap::<_, Vec<usize>>::new();
+        for (index, position) in positions.iter().enumerate() {
+            let partition = image
+                .topic_by_id(position.topic)
+                .and_then(|topic| topic.partition(position.partition));
+            if let Some(leader) = partition.and_then(|partition| partition.leader) {
+                indexes_by_leader.entry(leader).or_default().push(index);
             }
         }
 
-        let mut asking = JoinSet::new();
-        for (leader, indexes) in by_leader {
+        let mut calls = JoinSet::new();
+        for (leader, indexes) in indexes_by_leader {
             let replicas = self.clone();
-            let request = CountMessages(indexes.iter().map(|index| cursors[*index]).collect());
-            asking.spawn(async move {
-                let counts = replicas.node.link().call(leader, &request, ANSWER_WITHIN).await;
+            let request = CountMessages(indexes.iter().map(|index| positions[*index]).collect());
+            calls.spawn(async move {
+                let counts = replicas.node.link().call(leader, &request, COUNT_TIMEOUT).await;
                 indexes.into_iter().zip(counts.unwrap_or_default())
             });
         }
 
-        let mut lags = vec![None; cursors.len()];
-        for (index, count) in asking.join_all().await.into_iter().flatten() {
+        let mut lags = vec![None; positions.len()];
+        for (index, count) in calls.join_all().await.into_iter().flatten() {
             lags[index] = count;
         }
         lags
     }
 
-    /// Answers [`CountMessages`].
+    /// Handles a [`CountMessages`] request: counts the messages from each position to the high watermark. A count is `None` if this node does not lead the partition. All partitions share one limit on the bytes to read.
     #[env::boxed]
+    #[deprecated = "RN:pub:5547299:count_led:handle_count_messages"]
     pub async fn count_led(
         self: Arc<Replicas>,
         request: CountMessages,
@@ -98,10 +103,16 @@ impl Replicas {
         let mut bytes_left = COUNTING_BYTES_MAX;
         let mut counts = Vec::with_capacity(request.0.len());
         for Cursor { topic, partition, offset } in request.0 {
-            let partition = self.topic(TopicRef::Id(topic)).and_then(|it| it.partition(partition));
-            counts.push(match partition.ok().filter(|it| it.is_leader()) {
-                Some(led) => Some(
-                    self.count_messages(&led, offset..led.high_watermark(), &mut bytes_left).await,
+            let partition =
+                self.topic(TopicRef::Id(topic)).and_then(|topic| topic.partition(partition));
+            counts.push(match partition.ok().filter(|partition| partition.is_leader()) {
+                Some(leader_partition) => Some(
+                    self.count_messages(
+                        &leader_partition,
+                        offset..leader_partition.high_watermark(),
+                        &mut bytes_left,
+                    )
+                    .await,
                 ),
                 None => None,
             });
@@ -109,8 +120,9 @@ impl Replicas {
         counts
     }
 
-    /// Counts the messages from `offsets.start` to the end of a partition that this node leads. Reads at most `bytes_left`, and nothing from
-    /// the bucket. The count of a compacted partition can include records that compaction has removed.
+    /// Counts the messages that a consumer would get at `offsets` of a partition that this node leads. Transaction markers, aborted records and records that wait for a delay are no messages.
+    ///
+    /// Reads at most `bytes_left`, and nothing from tiered storage. Offsets that were not read count as messages, and so can records that compaction has removed. The count is then not exact.
     #[env::boxed]
     pub async fn count_messages(
         &self,
@@ -129,40 +141,44 @@ impl Replicas {
 
         let local_start = start.max(partition.local_start()).min(offsets.end);
         let mut messages = local_start - start;
-        let mut at = local_start;
-        while at < offsets.end
-            && let Some(span) = self.span_at(partition, at..offsets.end, bytes_left).await
+        let mut next_offset = local_start;
+        while next_offset < offsets.end
+            && let Some(span) =
+                self.count_span(partition, next_offset..offsets.end, bytes_left).await
         {
             messages += span.messages;
-            at = span.end;
+            next_offset = span.end;
         }
 
-        let unread = (offsets.end - at).max(0);
-        let is_exact = unread == 0 && local_start == start && !is_compacted;
-        MessageCount { messages: messages + unread, is_exact }
+        let unread_offsets = (offsets.end - next_offset).max(0);
+        let is_exact = unread_offsets == 0 && local_start == start && !is_compacted;
+        MessageCount { messages: messages + unread_offsets, is_exact }
     }
 
-    /// The remembered span at the start of `offsets`, or else a new one. `None` behind an open transaction, after a failure, and without
-    /// bytes left.
-    async fn span_at(
+    /// Counts the messages from `offsets.start` up to some later offset, and caches the result on the leader as a span. Uses a cached span if there is one. Subtracts what it reads from `bytes_left`.
+    ///
+    /// Returns `None` if it makes no progress: behind an open transaction, after a failure, or without bytes left.
+    async fn count_span(
         &self,
         partition: &Arc<Partition>,
         offsets: Range<Offset>,
         bytes_left: &mut usize,
     ) -> Option<Span> {
         let epoch = partition.leader_epoch();
-        let (known, next_start) = partition
-            .with_spans(epoch, |it| (it.at(offsets.start), it.next_start(offsets.start)))?;
-        if known.is_some() {
-            return known;
+        let (cached_span, next_span_start) = partition.with_spans(epoch, |spans| {
+            (spans.at(offsets.start), spans.next_start(offsets.start))
+        })?;
+        if cached_span.is_some() {
+            return cached_span;
         }
 
-        let limit = next_start.map_or(offsets.end, |start| start.min(offsets.end));
-        let bytes_at_end = bytes_left.saturating_sub(SPAN_BYTES);
+        // A new span must not overlap the next cached one.
+        let limit = next_span_start.map_or(offsets.end, |start| start.min(offsets.end));
+        let stop_at_bytes_left = bytes_left.saturating_sub(SPAN_BYTES);
         let mut span = Span { end: offsets.start, messages: 0 };
-        while span.end < limit && *bytes_left > bytes_at_end {
+        while span.end < limit && *bytes_left > stop_at_bytes_left {
             let window = self.try_entries(partition, span.end, Isolation::Committed).await.ok()?;
-            *bytes_left = bytes_left.saturating_sub(window.bytes.max(READ_BYTES_MIN));
+            *bytes_left = bytes_left.saturating_sub(window.bytes.max(READ_COST_BYTES_MIN));
             if window.offsets.end <= span.end {
                 break;
             }
@@ -172,8 +188,10 @@ impl Replicas {
             span.end = window.offsets.end.min(limit);
         }
 
-        (span.end > offsets.start).then_some(())?;
-        partition.with_spans(epoch, |it| it.insert(offsets.start, span))?;
+        if span.end <= offsets.start {
+            return None;
+        }
+        partition.with_spans(epoch, |spans| spans.insert(offsets.start, span))?;
         Some(span)
     }
 }

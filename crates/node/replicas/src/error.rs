@@ -16,7 +16,7 @@ pub enum PartitionError {
     /// No topic has this id; it may have been deleted.
     #[error("this cluster has no topic with this id")]
     UnknownTopicId,
-    /// The topic has no partition of this number.
+    /// The topic has no partition with this index.
     #[error("the topic has no such partition")]
     UnknownPartition,
     /// Another broker leads the partition.
@@ -24,6 +24,7 @@ pub enum PartitionError {
     NotLeader,
     /// The leader is new, and its high watermark may be behind what consumers have seen.
     #[error("the leader is new and does not know the end of the partition yet")]
+    #[deprecated = "RN:pub:655487:EndUnknown:HighWatermarkUnknown"]
     EndUnknown,
     /// The partition is here, but its log cannot be used.
     #[error("the partition's log is offline")]
@@ -48,8 +49,9 @@ impl PartitionError {
     }
 }
 
-/// Why a read was refused.
+/// Why a read has failed.
 #[derive(Debug, thiserror::Error)]
+#[deprecated = "RN:pub:6399264:ReadRefusal:PartitionReadError"]
 pub enum ReadRefusal {
     /// The partition cannot be used.
     #[error(transparent)]
@@ -61,6 +63,7 @@ pub enum ReadRefusal {
     #[error("offset {asked} is outside {start}..={end}")]
     OutOfRange {
         /// The requested offset.
+        #[deprecated = "RN:pub:3989894:asked:requested"]
         asked: Offset,
         /// The first offset of the log.
         start: Offset,
@@ -84,6 +87,7 @@ pub enum ReadRefusal {
     Downloading(Download),
     /// The records are in the bucket, which fails for now.
     #[error("{0}")]
+    #[deprecated = "RN:pub:3801273:BucketAway:BucketUnavailable"]
     BucketAway(String),
     /// The bucket has lost or damaged the records. No reader skips them automatically.
     #[error("{0}")]
@@ -91,13 +95,15 @@ pub enum ReadRefusal {
 }
 
 impl ReadRefusal {
-    /// Whether the records are in the bucket, and a later read may succeed without an operator.
+    /// Whether the records are in tiered storage, and a later read may succeed without an operator.
     #[must_use]
+    #[deprecated = "RN:pub:876120:awaits_bucket:is_waiting_for_bucket"]
     pub fn awaits_bucket(&self) -> bool {
         matches!(self, ReadRefusal::Downloading(_) | ReadRefusal::BucketAway(_))
     }
 
-    /// Waits until another attempt is worth it: for the download, or else for a moment.
+    /// Waits until the failed read is worth another attempt: until its download from tiered storage has ended, or else for a moment.
+    #[deprecated = "RN:pub:6980951:retry:wait_before_retry"]
     pub async fn retry(&self) {
         match self {
             ReadRefusal::Downloading(download) => download.clone().ended().await,

@@ -19,69 +19,76 @@ use config::TopicConfig;
 /// The shortest interval between two visits to a topic.
 const FLUSH_MS_MIN: u64 = 10;
 
-/// How often the topic has to be synced; `None` if the clock does not matter. With `flush.ms=0` each record
-/// is synced before it is acknowledged.
-pub(crate) fn interval(config: &TopicConfig) -> Option<Duration> {
+/// How often a topic with relaxed durability has to be synced, by its `flush.ms`. `None` if it needs no timer: with `flush.ms=0`, or without relaxed durability, each record is synced before it is acknowledged.
+pub(crate) fn flush_interval(config: &TopicConfig) -> Option<Duration> {
     let ms = config.log.flush_ms.filter(|ms| *ms > 0)?;
-    let relaxed = config.log.durability == Durability::Relaxed;
-    relaxed.then(|| Duration::from_millis(ms.max(FLUSH_MS_MIN)))
+    let is_relaxed = config.log.durability == Durability::Relaxed;
+    is_relaxed.then(|| Duration::from_millis(ms.max(FLUSH_MS_MIN)))
 }
 
 /// A topic with `flush.ms`, and when it was last visited.
 struct FlushTimer {
     topic: Weak<Topic>,
-    last: Duration,
+    last_flush: Duration,
 }
 
-/// Runs until the replicas are dropped. `changed` signals that a topic's interval may have changed.
-pub async fn run(replicas: Weak<Replicas>, changed: Arc<Notify>) {
-    let mut flushed = BTreeMap::new();
+/// Syncs each topic with `flush.ms` at its interval, until the replicas are dropped. `interval_changed` signals that a topic's interval may have changed.
+pub async fn run(replicas: Weak<Replicas>, interval_changed: Arc<Notify>) {
+    let mut timers = BTreeMap::new();
     let mut has_changed = true;
     loop {
         let Some(replicas) = replicas.upgrade() else { return };
         let now = replicas.node.env.clock.monotonic();
         if has_changed {
-            find(&replicas.topics.topics(), &mut flushed, now);
+            update_flush_timers(&replicas.topics.topics(), &mut timers, now);
         }
 
-        let wait = flush(&mut flushed, now);
+        let time_to_next_flush = flush_due_topics(&mut timers, now);
+        // A sleeping task must not keep the partitions alive.
         drop(replicas);
-        has_changed = match wait {
-            Some(wait) => env::clock::timeout(wait, changed.notified()).await.is_some(),
+        has_changed = match time_to_next_flush {
+            Some(time_to_next_flush) => {
+                env::clock::timeout(time_to_next_flush, interval_changed.notified()).await.is_some()
+            }
             None => {
-                changed.notified().await;
+                interval_changed.notified().await;
                 true
             }
         };
     }
 }
 
-/// Updates the list of topics with the setting. Topics already on it keep the time of their last visit.
-fn find(topics: &[Arc<Topic>], flushed: &mut BTreeMap<TopicId, FlushTimer>, now: Duration) {
-    let before = std::mem::take(flushed);
-    for topic in topics.iter().filter(|topic| interval(&topic.config()).is_some()) {
-        let last = before.get(&topic.id).map_or(now, |known| known.last);
-        flushed.insert(topic.id, FlushTimer { topic: Arc::downgrade(topic), last });
+/// Rebuilds `timers` from the topics that have a flush interval. Topics that already had a timer keep the time of their last flush.
+fn update_flush_timers(
+    topics: &[Arc<Topic>],
+    timers: &mut BTreeMap<TopicId, FlushTimer>,
+    now: Duration,
+) {
+    let old_timers = std::mem::take(timers);
+    for topic in topics.iter().filter(|topic| flush_interval(&topic.config()).is_some()) {
+        let last_flush = old_timers.get(&topic.id).map_or(now, |timer| timer.last_flush);
+        timers.insert(topic.id, FlushTimer { topic: Arc::downgrade(topic), last_flush });
     }
 }
 
-/// Requests the syncs that are due. Returns how long until the next one is.
-fn flush(flushed: &mut BTreeMap<TopicId, FlushTimer>, now: Duration) -> Option<Duration> {
-    let mut next: Option<Duration> = None;
-    for FlushTimer { topic, last } in flushed.values_mut() {
+/// Requests a sync of each topic whose `flush.ms` has passed. Returns how long until the next one is due; `None` if no topic has a timer.
+fn flush_due_topics(timers: &mut BTreeMap<TopicId, FlushTimer>, now: Duration) -> Option<Duration> {
+    let mut shortest_wait: Option<Duration> = None;
+    for FlushTimer { topic, last_flush } in timers.values_mut() {
         // The topic may have been deleted.
         let Some(topic) = topic.upgrade() else { continue };
-        let Some(interval) = interval(&topic.config()) else { continue };
-        if now.saturating_sub(*last) >= interval {
-            *last = now;
+        let Some(interval) = flush_interval(&topic.config()) else { continue };
+        if now.saturating_sub(*last_flush) >= interval {
+            *last_flush = now;
             for partition in topic.partitions() {
                 partition.flush();
             }
         }
-        let left = (*last + interval).saturating_sub(now);
-        next = Some(next.map_or(left, |next| next.min(left)));
+        let time_left = (*last_flush + interval).saturating_sub(now);
+        shortest_wait =
+            Some(shortest_wait.map_or(time_left, |shortest_wait| shortest_wait.min(time_left)));
     }
-    next
+    shortest_wait
 }
 
 #[cfg(test)]
@@ -115,21 +122,25 @@ mod tests {
         let topics =
             vec![topic(1, None), topic(2, Some(100)), topic(3, Some(250)), topic(4, Some(0))];
         let mut flushed = BTreeMap::new();
-        find(&topics, &mut flushed, ms(1000));
+        update_flush_timers(&topics, &mut flushed, ms(1000));
         assert_eq!(flushed.len(), 2);
-        assert_eq!(flush(&mut flushed, ms(1000)), Some(ms(100)));
-        assert_eq!(flush(&mut flushed, ms(1100)), Some(ms(100)));
-        assert_eq!(flush(&mut flushed, ms(1200)), Some(ms(50)));
+        assert_eq!(flush_due_topics(&mut flushed, ms(1000)), Some(ms(100)));
+        assert_eq!(flush_due_topics(&mut flushed, ms(1100)), Some(ms(100)));
+        assert_eq!(flush_due_topics(&mut flushed, ms(1200)), Some(ms(50)));
 
         // A change of one topic does not restart the interval of the others.
         topics[0].set_config(config(Some(5000)), |_| 1);
-        find(&topics, &mut flushed, ms(1200));
+        update_flush_timers(&topics, &mut flushed, ms(1200));
         assert_eq!(flushed.len(), 3);
-        assert_eq!(flush(&mut flushed, ms(1200)), Some(ms(50)));
+        assert_eq!(flush_due_topics(&mut flushed, ms(1200)), Some(ms(50)));
 
         topics[2].set_config(config(None), |_| 1);
-        assert_eq!(flush(&mut flushed, ms(1250)), Some(ms(50)), "of the one that has 100");
+        assert_eq!(
+            flush_due_topics(&mut flushed, ms(1250)),
+            Some(ms(50)),
+            "of the one that has 100"
+        );
         drop(topics);
-        assert_eq!(flush(&mut flushed, ms(1300)), None, "they are deleted");
+        assert_eq!(flush_due_topics(&mut flushed, ms(1300)), None, "they are deleted");
     }
 }

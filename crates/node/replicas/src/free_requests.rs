@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
-/// Asks a replica to free the records below `limit` that are not `needed`. The response says whether it will.
+/// Requests that a replica frees the records below `limit` that are outside the `needed` offset ranges. The response says whether it will.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct FreeRecords {
     pub topic: TopicId,

@@ -12,14 +12,15 @@ use records::{LeaderEpoch, Offset};
 use replication::Partition;
 
 use crate::free_requests::FreeRecords;
-use crate::pace::Throttle;
 use crate::replicas::Replicas;
+use crate::throttle::Throttle;
 use crate::topic_table::TopicRef;
 
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+const FREE_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Replicas {
-    /// Asks all replicas of a partition to free the records below `limit` that are not `needed`. Returns whether all of them will.
+    /// Requests that the in-sync replicas of a partition remove the records below `limit` that are not `needed`, also from the middle of their logs. Returns whether all assigned replicas are in sync and have accepted.
+    #[deprecated = "RN:pub:7885107:free_everywhere:free_records_on_replicas"]
     pub async fn free_everywhere(
         &self,
         partition: &Partition,
@@ -36,61 +37,68 @@ impl Replicas {
             limit: limit.0,
         };
         let image = self.node.image();
-        let known = image.topic_by_id(id.topic_id).and_then(|topic| topic.partition(id.index));
-        let Some(known) = known else { return false };
+        let partition_image =
+            image.topic_by_id(id.topic_id).and_then(|topic| topic.partition(id.index));
+        let Some(partition_image) = partition_image else { return false };
 
-        let asking =
-            known.isr.iter().map(|node| self.node.link().call(*node, &request, ANSWER_WITHIN));
-        let answers = join_all(Vec::from_iter(asking)).await;
-        known.is_whole() && answers.into_iter().all(|answer| answer.unwrap_or(false))
+        let calls = partition_image
+            .isr
+            .iter()
+            .map(|node| self.node.link().call(*node, &request, FREE_REQUEST_TIMEOUT));
+        let responses = join_all(Vec::from_iter(calls)).await;
+        partition_image.is_whole()
+            && responses.into_iter().all(|response| response.unwrap_or(false))
     }
 
-    /// Answers [`FreeRecords`].
-    pub(crate) fn queue_freeing(&self, request: FreeRecords) -> bool {
-        let is_accepted = self.replica_for(&request).is_some();
+    /// Handles a leader's [`FreeRecords`] request by queueing it for the background task, in place of an older one for that partition. Returns false if the request does not match this node's replica.
+    pub(crate) fn handle_free_records(&self, request: FreeRecords) -> bool {
+        let is_accepted = self.replica_to_free(&request).is_some();
         if is_accepted {
-            self.freeing.requests.lock().insert((request.topic, request.partition), request);
-            self.freeing.has_requests.notify_one();
+            self.free_requests.requests.lock().insert((request.topic, request.partition), request);
+            self.free_requests.has_requests.notify_one();
         }
         is_accepted
     }
 
-    /// The replica that a request names, if its records below the limit are those that the leader has judged.
-    fn replica_for(&self, request: &FreeRecords) -> Option<Arc<Partition>> {
+    /// The replica that a request names, if it has the request's leader epoch and has committed the records below the limit. Its records are then those that the leader has judged.
+    fn replica_to_free(&self, request: &FreeRecords) -> Option<Arc<Partition>> {
         let replica = self.topics.topic(TopicRef::Id(request.topic))?.replica(request.partition)?;
         let is_current = replica.leader_epoch().0 == request.leader_epoch;
         (is_current && replica.high_watermark().0 >= request.limit).then_some(replica)
     }
 
-    /// Carries out the requests one by one, at the cleaner's pace. Runs until the task is aborted.
+    /// Carries out the queued requests to remove records that no consumer needs, one by one. Runs until the task is aborted.
+    #[deprecated = "RN:pub:1678788:run_freeing:run_free_requests"]
     pub async fn run_freeing(self: Arc<Replicas>) {
         loop {
-            self.freeing.has_requests.notified().await;
-            let requests = std::mem::take(&mut *self.freeing.requests.lock());
+            self.free_requests.has_requests.notified().await;
+            let requests = std::mem::take(&mut *self.free_requests.requests.lock());
             for request in requests.into_values() {
                 let replicas = self.clone();
-                drop(env::blocking(move || replicas.free(&request)).await);
+                drop(env::blocking(move || replicas.free_records(&request)).await);
             }
         }
     }
 
-    fn free(&self, request: &FreeRecords) {
-        let Some(replica) = self.replica_for(request) else { return };
+    /// Removes the records below the request's limit that are outside its needed ranges from the local replica, at the log cleaner's rate. Only logs a failure, because the replica then merely keeps more. It blocks.
+    fn free_records(&self, request: &FreeRecords) {
+        let Some(replica) = self.replica_to_free(request) else { return };
         let ranges = request.needed.iter().filter(|(start, end)| start < end);
         let needed = ranges.map(|(start, end)| Offset(*start)..Offset(*end)).collect();
-        let rate = self.node.config().log_cleaner_io_max_bytes_per_second;
-        let stop = &self.cleaners.shared.stop;
-        let pace = Throttle::new(stop, &self.node.env, &replica.storage().dir, rate);
+        let bytes_per_second = self.node.config().log_cleaner_io_max_bytes_per_second;
+        let stop = &self.cleaners.state.stop;
+        let throttle =
+            Throttle::new(stop, &self.node.env, &replica.storage().dir, bytes_per_second);
 
         let log = replica.log().map_err(CompactionError::from);
         let id = replica.id();
         match log.and_then(|log| {
-            log.free(&needed, Offset(request.limit), replica.high_watermark(), &pace)
+            log.free(&needed, Offset(request.limit), replica.high_watermark(), &throttle)
         }) {
-            Ok(freed) if freed.segments_before == 0 => {}
-            Ok(freed) => tracing::info!(
+            Ok(stats) if stats.segments_before == 0 => {}
+            Ok(stats) => tracing::info!(
                 topic = %id.topic, partition = id.index,
-                bytes_before = freed.bytes_before, bytes_after = freed.bytes_after,
+                bytes_before = stats.bytes_before, bytes_after = stats.bytes_after,
                 "freed records that no reader needs"
             ),
             Err(error) => {

@@ -1,8 +1,8 @@
 //! Measures free disk space every second.
 //!
-//! [`LogDir`] refuses producers when only the reserve is left, and accepts them again when a
-//! measurement finds enough space. While a disk is full, upkeep runs more often, so that expired and
-//! deleted segments leave the disk soon. When the disk becomes full, upkeep also opens all compacted
+//! [`LogDir`] rejects producers when only the reserve is left, and accepts them again when a
+//! measurement finds enough space. While a disk is full, log maintenance runs more often, so that expired and
+//! deleted segments leave the disk soon. When the disk becomes full, maintenance also opens all compacted
 //! logs once, so that the cleaner considers them.
 //!
 //! This file's loop does two more things that have to happen within about a second. It retries syncs
@@ -16,57 +16,65 @@ use log::LogDir;
 
 use crate::observer::Observer;
 use crate::replicas::Replicas;
-use crate::upkeep::UpkeepRequests;
+use crate::upkeep::{ClosedLogs, UpkeepRequests};
 
-const MEASURED_EVERY: Duration = Duration::from_secs(1);
+const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// On a full disk, upkeep runs once per this many measurements.
-const UPKEEP_EVERY: u32 = 10;
+/// On a full disk, log maintenance runs once per this many measurements.
+const MEASUREMENTS_PER_MAINTENANCE: u32 = 10;
 
-/// Measures the free space of all log directories every second, and requests upkeep while one is full. Runs until the task is aborted.
+/// Measures the free space of all log directories every second. While one is full, requests retention and compaction early, and lets the coordinators retry loading their partitions. Also retries syncs that have failed for lack of space. Runs until the task is aborted.
+#[deprecated = "RN:pub:1854364:watch:monitor_disk_space"]
 pub async fn watch(
     replicas: Arc<Replicas>,
-    upkeep: Arc<UpkeepRequests>,
+    maintenance: Arc<UpkeepRequests>,
     observer: Arc<dyn Observer>,
 ) {
-    let mut full_for: u32 = 0;
+    let mut full_measurements: u32 = 0;
     loop {
-        env::clock::sleep(MEASURED_EVERY).await;
-        let online = replicas.log_dirs.online();
-        for storage in online {
+        env::clock::sleep(MEASUREMENT_INTERVAL).await;
+        let online_dirs = replicas.log_dirs.online();
+        for storage in online_dirs {
             // This is one system call that does not read the disk, so it may run on a worker.
             storage.dir.measure_space();
+            // The ballast file holds a few megabytes that are released when the disk fills up.
             if storage.dir.is_ballast_due() {
                 let dir = storage.dir.clone();
                 env::blocking(move || dir.keep_ballast());
             }
             storage.syncer.retry_starved();
             if !storage.dir.is_full() {
-                prove(&storage.dir);
+                prove_journal_if_due(&storage.dir);
             }
         }
 
-        if online.iter().any(|storage| storage.dir.is_full()) {
-            if full_for.is_multiple_of(UPKEEP_EVERY) {
-                upkeep.ask_for_all(full_for == 0);
+        if online_dirs.iter().any(|storage| storage.dir.is_full()) {
+            if full_measurements.is_multiple_of(MEASUREMENTS_PER_MAINTENANCE) {
+                // Opening all compacted logs for the cleaner is done only when the disk has just filled up.
+                let closed_logs = if full_measurements == 0 {
+                    ClosedLogs::OpenAll
+                } else {
+                    ClosedLogs::OpenIfDue
+                };
+                maintenance.ask_for_all(closed_logs);
             }
-            full_for = full_for.wrapping_add(1);
+            full_measurements = full_measurements.wrapping_add(1);
             observer.retry_loads();
-        } else if full_for > 0 {
-            full_for = 0;
+        } else if full_measurements > 0 {
+            full_measurements = 0;
             observer.retry_loads();
         }
     }
 }
 
-/// Proves the last entry of the journal in the background, if that is due.
-fn prove(dir: &Arc<LogDir>) {
+/// Appends an entry to the idle journal of a log directory in the background, if that is due. That entry proves that the one before it was written completely, so that later damage to it is not mistaken for a torn write.
+fn prove_journal_if_due(dir: &Arc<LogDir>) {
     if !dir.is_proof_missing() {
         return;
     }
     let dir = dir.clone();
     env::blocking(move || match dir.prove() {
-        // Without disk space, the next round tries again. A fenced directory has already logged why.
+        // Without disk space, the next call tries again. A fenced directory has already logged why.
         Err(error) if !error.is_full() && dir.fenced().is_none() => {
             tracing::warn!(
                 dir = %dir.path().display(), %error, "cannot prove the last entry of the journal"

@@ -1,7 +1,7 @@
 //! The thread that keeps the indexes of keys up to date, on leaders and followers alike.
 //!
-//! It looks only at open logs, so a partition at rest costs nothing. The start and [`crate::upkeep`] open a closed
-//! log whose index is due. The thread yields to all other work ([`crate::pace`]); a search scans what it has not
+//! It looks only at open logs, so an idle partition costs nothing. The start and [`crate::upkeep`] open a closed
+//! log whose index is due. The thread yields to all other work ([`crate::throttle`]); a search scans what it has not
 //! reached yet.
 
 use std::sync::{Arc, Weak};
@@ -11,26 +11,29 @@ use env::thread::Thread;
 use parking_lot::Mutex;
 use replication::Partition;
 
-use crate::pace::{Stop, Throttle};
 use crate::replicas::Replicas;
+use crate::throttle::{StopSignal, Throttle, UNLIMITED_RATE};
 
-/// The pause between two rounds, unless a log is far behind.
-const LOOKS_EVERY: Duration = Duration::from_secs(1);
+/// The pause between two passes, unless a log is far behind.
+const INDEXING_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The thread, once it is started.
+/// The thread that maintains the key indexes, once it is started.
 #[derive(Debug, Default)]
+#[deprecated = "RN:pub:57721:Indexer:KeyIndexer"]
 pub struct Indexer {
-    stop: Arc<Stop>,
+    stop: Arc<StopSignal>,
     thread: Mutex<Option<Thread>>,
 }
 
 impl Indexer {
-    /// Starts the thread.
+    /// Starts the thread that keeps the logs' indexes of record keys up to date.
     pub fn start(&self, replicas: &Arc<Replicas>) {
         let supervisor = &replicas.node.env.supervisor;
         let stop = self.stop.clone();
         let replicas = Arc::downgrade(replicas);
-        match supervisor.spawn_thread("key-index".to_owned(), move || run(&stop, &replicas)) {
+        match supervisor
+            .spawn_thread("key-index".to_owned(), move || run_indexer_thread(&stop, &replicas))
+        {
             Ok(thread) => *self.thread.lock() = Some(thread),
             Err(error) => tracing::error!(%error, "keys are not indexed; restart the broker"),
         }
@@ -46,46 +49,50 @@ impl Indexer {
     }
 }
 
-/// Whether a closed log lacks a part of its index, or has one that it should not have.
-pub(crate) fn is_due(partition: &Partition) -> bool {
+/// Whether a closed log lacks a part of its key index, or has one that it should not have.
+pub(crate) fn needs_key_indexing(partition: &Partition) -> bool {
     let id = partition.id();
     let is_indexed = partition.config().key_index.is_some();
     partition.storage().dir.are_keys_due(&id.topic, id.topic_id.0, id.index, is_indexed)
 }
 
-/// The thread's loop: indexes the open logs until it is stopped. Pauses between two passes unless a log has more to do.
-fn run(stop: &Stop, replicas: &Weak<Replicas>) {
+/// The key indexer's loop: updates the key indexes of the open logs until it is stopped. Pauses between two passes unless a log has more to do.
+fn run_indexer_thread(stop: &StopSignal, replicas: &Weak<Replicas>) {
     env::thread::yield_to_others();
-    let mut wait = LOOKS_EVERY;
-    let mut is_first = true;
-    while stop.wait(wait) {
+    let mut pause = INDEXING_INTERVAL;
+    let mut is_first_pass = true;
+    while stop.wait(pause) {
         let Some(replicas) = replicas.upgrade() else { return };
-        if std::mem::take(&mut is_first) {
-            open_unfinished(stop, &replicas);
+        if is_first_pass {
+            is_first_pass = false;
+            open_unindexed_logs(stop, &replicas);
         }
-        wait = if round(stop, &replicas) { Duration::ZERO } else { LOOKS_EVERY };
+        pause = if index_open_logs(stop, &replicas) { Duration::ZERO } else { INDEXING_INTERVAL };
     }
 }
 
 /// Opens the logs whose key index the last process has left unfinished.
-fn open_unfinished(stop: &Stop, replicas: &Replicas) {
+fn open_unindexed_logs(stop: &StopSignal, replicas: &Replicas) {
     let topics = replicas.topics.topics();
-    let indexed = topics.iter().filter(|topic| topic.config().log.key_index.is_some());
-    let partitions = indexed.flat_map(|topic| topic.partitions());
-    for partition in partitions.take_while(|_| stop.wait(Duration::ZERO)).filter(|it| is_due(it)) {
+    let indexed_topics = topics.iter().filter(|topic| topic.config().log.key_index.is_some());
+    let partitions = indexed_topics.flat_map(|topic| topic.partitions());
+    for partition in partitions
+        .take_while(|_| stop.wait(Duration::ZERO))
+        .filter(|partition| needs_key_indexing(partition))
+    {
         // The partition has already logged a failure.
         let _ = partition.log();
     }
 }
 
-/// Runs one step of indexing on each open log. Returns whether any may have more to do.
-fn round(stop: &Stop, replicas: &Replicas) -> bool {
+/// Runs one step of key indexing on each open log. Returns whether any may have more to do.
+fn index_open_logs(stop: &StopSignal, replicas: &Replicas) -> bool {
     let mut has_more = false;
     for dir in replicas.log_dirs.dirs() {
-        let pace = Throttle::new(stop, &replicas.node.env, dir, f64::MAX);
+        let throttle = Throttle::new(stop, &replicas.node.env, dir, UNLIMITED_RATE);
         for log in dir.open_logs().into_iter().take_while(|_| stop.wait(Duration::ZERO)) {
-            match log.index_keys(&pace) {
-                Ok(more) => has_more |= more,
+            match log.index_keys(&throttle) {
+                Ok(log_has_more) => has_more |= log_has_more,
                 Err(error) => tracing::warn!(
                     log = %log.dir().display(), %error,
                     "cannot index keys for now; searches read the records instead"

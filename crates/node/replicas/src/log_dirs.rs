@@ -9,7 +9,7 @@
 //!
 //! The node starts without directories that cannot be read, as long as the metadata and at least one
 //! log directory can be. A directory that fails later is fenced by its [`LogDir`]. After that,
-//! [`LogDirs::loads`] no longer offers it to new partitions.
+//! [`LogDirs::directory_loads`] no longer offers it to new partitions.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use env::Env;
 use log::{Claim, Identity, JournalConfig, LogDir, LogDirError, REPLACES_LOST, Syncer};
-use metadata::{Directory, DirectoryLoads, Image, NodeId, TopicImage};
+use metadata::{Directory, DirectoryLoads, Image, Loss, NodeId, TopicImage};
 use parking_lot::Mutex;
 use replication::Storage;
 use uuid::Uuid;
@@ -34,19 +34,21 @@ pub const METADATA_DIR: &str = "__cluster_metadata";
 #[derive(Debug)]
 pub struct LogDirs {
     node: NodeId,
-    home: Uuid,
+    /// The id of the default directory, which has every partition for which the metadata names no other.
+    home_id: Uuid,
     /// The id of the directory with the metadata.
-    metadata_id: Uuid,
+    metadata_dir_id: Uuid,
     online: Vec<Arc<Storage>>,
     offline: Vec<OfflineLogDir>,
-    /// The claim on the metadata directory, if that is not one of the log directories.
-    metadata: Mutex<Option<Claim>>,
+    /// The lock on the metadata directory, if that is not one of the log directories.
+    metadata_claim: Mutex<Option<Claim>>,
 }
 
 /// The state of a partition's replica on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplicaHealth {
     /// It can be read and written.
+    #[deprecated = "RN:pub:2699970:Works:Online"]
     Works,
     /// Its directory has failed. Durable records can be read, and nothing is written.
     Fenced,
@@ -56,7 +58,7 @@ pub enum ReplicaHealth {
 
 /// The directories of a node, for the metadata.
 pub(crate) struct NodeDirectories {
-    /// All of them, the home first, with missing ones that may still have partitions.
+    /// All of them, the home (default) directory first, with missing ones that may still have partitions.
     pub(crate) all: Vec<Directory>,
     /// Directories that start empty because an operator replaced a lost disk.
     pub(crate) replaced: Vec<Uuid>,
@@ -66,68 +68,72 @@ pub(crate) struct NodeDirectories {
 struct InspectedDir {
     path: PathBuf,
     /// The identity of the directory; `None` if it is empty or missing.
-    look: Result<Option<Identity>, LogDirError>,
+    identity: Result<Option<Identity>, LogDirError>,
 }
 
 impl InspectedDir {
     fn id(&self) -> Option<Uuid> {
-        self.look.as_ref().ok()?.as_ref().map(|identity| identity.directory_id)
+        self.identity.as_ref().ok()?.as_ref().map(|identity| identity.directory_id)
     }
 }
 
-/// The configured log directories before any is opened, with a claim on the one that has the
-/// metadata.
+/// The configured log directories before any is opened, with a claim (a lock against other processes) on the one that has the metadata.
 pub struct ClaimedLogDirs {
-    found: Vec<InspectedDir>,
-    metadata: PathBuf,
+    inspected: Vec<InspectedDir>,
+    metadata_dir: PathBuf,
     claim: Claim,
 }
 
 impl ClaimedLogDirs {
-    /// Checks that all directories belong together, and claims the one with the metadata.
+    /// Reads the identity of each directory in `log.dirs`, checks that all belong to this node and cluster, and locks the one with the metadata. Fails for a mistake in the configuration, but not for a directory that is merely unreadable.
+    #[deprecated = "RN:pub:2189487:take:inspect_and_claim"]
     pub fn take(env: &Env, config: &BrokerConfig) -> Result<ClaimedLogDirs, StartError> {
         let disk = &*env.disk;
-        let metadata = absolute(&config.metadata_log_dir);
-        let mut found: Vec<InspectedDir> = Vec::new();
+        let metadata_dir = absolute(&config.metadata_log_dir);
+        let mut inspected: Vec<InspectedDir> = Vec::new();
         for path in &config.log_dirs {
             let path = absolute(path);
-            let dir = InspectedDir { look: Claim::look(disk, &path), path };
-            let same = |other: &&InspectedDir| other.id().is_some() && other.id() == dir.id();
-            if let Some(first) = found.iter().find(same) {
+            let dir = InspectedDir { identity: Claim::look(disk, &path), path };
+            let has_same_id =
+                |other: &&InspectedDir| other.id().is_some() && other.id() == dir.id();
+            if let Some(first) = inspected.iter().find(has_same_id) {
                 let first = first.path.clone();
                 return Err(StartError::SameLogDir { first, second: dir.path });
             }
-            found.push(dir);
+            inspected.push(dir);
         }
 
-        let expected = Claim::look(disk, &metadata)?;
-        let cluster_id = expected.as_ref().map(|identity| identity.cluster_id.as_str());
-        for dir in &found {
-            if let Ok(Some(identity)) = &dir.look {
+        let metadata_identity = Claim::look(disk, &metadata_dir)?;
+        let cluster_id = metadata_identity.as_ref().map(|identity| identity.cluster_id.as_str());
+        for dir in &inspected {
+            if let Ok(Some(identity)) = &dir.identity {
                 identity.check(&dir.path, config.node_id, cluster_id)?;
             }
         }
 
-        let is_mistaken = |dir: &InspectedDir| dir.look.as_ref().is_err_and(is_a_mistake);
-        if let Some(index) = found.iter().position(is_mistaken)
-            && let Err(error) = found.swap_remove(index).look
+        let is_misconfigured =
+            |dir: &InspectedDir| dir.identity.as_ref().is_err_and(is_configuration_error);
+        if let Some(index) = inspected.iter().position(is_misconfigured)
+            && let Err(error) = inspected.swap_remove(index).identity
         {
             return Err(error.into());
         }
 
-        if !disk.exists(&metadata.join(METADATA_DIR)) {
-            let others = found.iter().filter(|dir| dir.path != metadata);
-            let mut ours = others.filter(|dir| dir.id().is_some());
-            if let Some(other) = ours.next() {
+        // Starting with empty metadata would ignore the partitions of a directory that is already in use.
+        if !disk.exists(&metadata_dir.join(METADATA_DIR)) {
+            let other_dirs = inspected.iter().filter(|dir| dir.path != metadata_dir);
+            let mut used_dirs = other_dirs.filter(|dir| dir.id().is_some());
+            if let Some(other) = used_dirs.next() {
                 let other = other.path.clone();
-                return Err(StartError::MetadataMissing { metadata, other });
+                return Err(StartError::MetadataMissing { metadata: metadata_dir, other });
             }
         }
 
         // The configured cluster id counts only for a directory that has no identity yet.
-        let founded = if expected.is_none() { config.cluster_id.as_deref() } else { None };
-        let claim = Claim::take(env, &metadata, config.node_id, founded, None)?;
-        Ok(ClaimedLogDirs { found, metadata, claim })
+        let new_cluster_id =
+            if metadata_identity.is_none() { config.cluster_id.as_deref() } else { None };
+        let claim = Claim::take(env, &metadata_dir, config.node_id, new_cluster_id, None)?;
+        Ok(ClaimedLogDirs { inspected, metadata_dir, claim })
     }
 
     /// The id of the cluster that the metadata belongs to.
@@ -135,70 +141,75 @@ impl ClaimedLogDirs {
         &self.claim.identity.cluster_id
     }
 
-    /// Opens all directories that can be opened. Also returns the new list of the node's directories, for the metadata. `is_lost` says
-    /// that the node has lost all its replicas, so no directory counts as missing.
+    /// Opens the log directories at startup. One that cannot be opened is listed as offline, as is a known one whose path is empty, because its disk is probably not mounted. Fails if none opens, or if one belongs to somebody else. Also returns the node's new list of directories, for the metadata.
+    ///
+    /// `loss` is what the node has lost since its last run. If that is everything, no directory counts as missing.
     pub(crate) fn open(
         self,
         env: &Env,
         image: &Image,
         node: NodeId,
-        is_lost: bool,
+        loss: Option<&Loss>,
     ) -> Result<(LogDirs, NodeDirectories), StartError> {
-        let ClaimedLogDirs { found, metadata, claim } = self;
-        let mut known = image.directories(node).to_vec();
+        let has_lost_everything = loss == Some(&Loss::Everything);
+        let ClaimedLogDirs { inspected, metadata_dir, claim } = self;
+        let mut registered = image.directories(node).to_vec();
         let cluster_id = claim.identity.cluster_id.clone();
-        let metadata_id = claim.identity.directory_id;
+        let metadata_dir_id = claim.identity.directory_id;
         let mut claim = Some(claim);
-        let present: Vec<Uuid> = found.iter().filter_map(InspectedDir::id).collect();
-        known.retain(|directory| !is_lost || present.contains(&directory.id));
+        let present_ids: Vec<Uuid> = inspected.iter().filter_map(InspectedDir::id).collect();
+        registered.retain(|directory| !has_lost_everything || present_ids.contains(&directory.id));
 
         let mut online: Vec<LogDir> = Vec::new();
         let mut offline: Vec<OfflineLogDir> = Vec::new();
         let mut first_error = None;
         let mut replaced = Vec::new();
-        for InspectedDir { path, look } in found {
-            let was_here = known.iter().find(|it| Path::new(&it.path) == path).map(|it| it.id);
-            let lost = was_here.filter(|id| !present.contains(id));
-            let replaces = path.join(REPLACES_LOST);
-            let opened = match look {
-                _ if path == metadata => match claim.take() {
+        for InspectedDir { path, identity } in inspected {
+            let registered_id = registered
+                .iter()
+                .find(|directory| Path::new(&directory.path) == path)
+                .map(|directory| directory.id);
+            let missing_id = registered_id.filter(|id| !present_ids.contains(id));
+            let replacement_flag_file = path.join(REPLACES_LOST);
+            let result = match identity {
+                // The directory with the metadata is locked already.
+                _ if path == metadata_dir => match claim.take() {
                     Some(claim) => {
                         LogDir::open_claimed(env, &path, claim, JournalConfig::default())
                     }
                     None => continue,
                 },
                 Err(error) => Err(error),
-                Ok(None) if lost.is_some() && !env.disk.exists(&replaces) => {
+                Ok(None) if missing_id.is_some() && !env.disk.exists(&replacement_flag_file) => {
                     offline.push(OfflineLogDir {
-                        id: lost,
+                        id: missing_id,
                         reason: format!(
                             "the directory is empty or missing; mount its disk. If the disk is lost \
                              for good, create the empty file {}: its partitions then start empty",
-                            replaces.display()
+                            replacement_flag_file.display()
                         ),
                         path,
                     });
                     continue;
                 }
-                Ok(_) => {
-                    Claim::take(env, &path, node.0, Some(&cluster_id), lost).and_then(|claim| {
-                        LogDir::open_claimed(env, &path, claim, JournalConfig::default())
-                    })
-                }
+                Ok(_) => Claim::take(env, &path, node.0, Some(&cluster_id), missing_id).and_then(
+                    |claim| LogDir::open_claimed(env, &path, claim, JournalConfig::default()),
+                ),
             };
 
-            match opened {
+            match result {
                 Ok(dir) => {
-                    if env.disk.exists(&replaces) {
-                        replaced.extend(lost);
-                        let _ = env.disk.remove_file(&replaces);
+                    // An operator has confirmed with this file that the empty disk replaces a lost one.
+                    if env.disk.exists(&replacement_flag_file) {
+                        replaced.extend(missing_id);
+                        let _ = env.disk.remove_file(&replacement_flag_file);
                     }
                     online.push(dir);
                 }
-                Err(error) if is_a_mistake(&error) => return Err(error.into()),
+                Err(error) if is_configuration_error(&error) => return Err(error.into()),
                 Err(error) => {
                     let reason = error.to_string();
-                    offline.push(OfflineLogDir { id: was_here, path, reason });
+                    offline.push(OfflineLogDir { id: registered_id, path, reason });
                     first_error = first_error.or(Some(error));
                 }
             }
@@ -208,49 +219,66 @@ impl ClaimedLogDirs {
             return Err(first_error.map_or(StartError::NoLogDir { offline }, StartError::from));
         }
 
-        let old_home = (!is_lost).then_some(metadata_id);
-        let directories =
-            directories(image, node, &known, &online, &mut offline, metadata_id, old_home);
-        let home = directories.first().map(|home| home.id).unwrap_or_default();
+        let legacy_home_id = (!has_lost_everything).then_some(metadata_dir_id);
+        let all_dirs = directories_to_register(
+            image,
+            node,
+            &registered,
+            &online,
+            &mut offline,
+            metadata_dir_id,
+            legacy_home_id,
+        );
+        let home_id = all_dirs.first().map(|directory| directory.id).unwrap_or_default();
         for dir in &online {
+            // The directories divide the process's limit on open files among themselves.
             dir.share_handles(online.len());
         }
 
-        let online = online.into_iter().map(|dir| storage(node, dir)).collect::<Result<_, _>>()?;
-        let log_dirs =
-            LogDirs { node, home, metadata_id, online, offline, metadata: Mutex::new(claim) };
-        log_dirs.report(image);
-        Ok((log_dirs, NodeDirectories { all: directories, replaced }))
+        let online =
+            online.into_iter().map(|dir| start_storage(node, dir)).collect::<Result<_, _>>()?;
+        let log_dirs = LogDirs {
+            node,
+            home_id,
+            metadata_dir_id,
+            online,
+            offline,
+            metadata_claim: Mutex::new(claim),
+        };
+        log_dirs.log_offline_dirs(image);
+        Ok((log_dirs, NodeDirectories { all: all_dirs, replaced }))
     }
 }
 
-/// Returns all directories of the node, the home first: those that are open, and missing ones that
-/// still have partitions. Adds missing ones to `offline` unless they are already in it.
-fn directories(
+/// Builds the list of log directories with which the node registers: those that are open, and missing ones that still have partitions. The first is the home directory, which has the partitions for which the metadata names no other. Adds missing ones to `offline` unless they are already in it.
+///
+/// `registered` is the previous list. `legacy_home_id` is the home directory if metadata of an old version has no list.
+fn directories_to_register(
     image: &Image,
     node: NodeId,
-    known: &[Directory],
+    registered: &[Directory],
     online: &[LogDir],
     offline: &mut Vec<OfflineLogDir>,
-    metadata_id: Uuid,
-    old_home: Option<Uuid>,
+    metadata_dir_id: Uuid,
+    legacy_home_id: Option<Uuid>,
 ) -> Vec<Directory> {
-    let open = |id: Uuid| online.iter().find(|dir| dir.identity().directory_id == id);
-    let path = |dir: &LogDir| dir.path().to_string_lossy().into_owned();
-    let mut all: Vec<Directory> = Vec::new();
-    for (index, directory) in known.iter().enumerate() {
+    let find_online = |id: Uuid| online.iter().find(|dir| dir.identity().directory_id == id);
+    let path_of = |dir: &LogDir| dir.path().to_string_lossy().into_owned();
+    let mut directories: Vec<Directory> = Vec::new();
+    for (index, directory) in registered.iter().enumerate() {
         let Directory { id, .. } = *directory;
-        match open(id) {
-            Some(dir) => all.push(Directory { id, path: path(dir) }),
+        match find_online(id) {
+            Some(dir) => directories.push(Directory { id, path: path_of(dir) }),
             None => {
-                let is_listed = offline.iter().any(|missing| missing.id == Some(id));
-                let is_empty = count(image, node, id, index == 0) == 0;
+                let is_offline = offline.iter().any(|missing| missing.id == Some(id));
+                let is_empty =
+                    count_partitions_in_dir(image, node, id, (index == 0).then_some(id)) == 0;
                 // An empty directory that was removed from the configuration is no longer needed.
-                if !is_listed && is_empty && index > 0 {
+                if !is_offline && is_empty && index > 0 {
                     continue;
                 }
 
-                if !is_listed && !is_empty {
+                if !is_offline && !is_empty {
                     offline.push(OfflineLogDir {
                         id: Some(id),
                         path: PathBuf::from(&directory.path),
@@ -258,64 +286,74 @@ fn directories(
                             .to_owned(),
                     });
                 }
-                all.push(directory.clone());
+                directories.push(directory.clone());
             }
         }
     }
 
-    if all.is_empty() && image.topic_count() > 0 && old_home.is_some_and(|id| open(id).is_none()) {
+    if directories.is_empty()
+        && image.topic_count() > 0
+        && legacy_home_id.is_some_and(|id| find_online(id).is_none())
+    {
         // The metadata comes from a version that supported only one directory, and that directory is
         // missing.
-        all.push(Directory { id: metadata_id, path: String::new() });
+        directories.push(Directory { id: metadata_dir_id, path: String::new() });
     }
 
-    if all.is_empty()
-        && let Some(home) = open(metadata_id).or(online.first())
+    if directories.is_empty()
+        && let Some(home) = find_online(metadata_dir_id).or(online.first())
     {
-        all.push(Directory { id: home.identity().directory_id, path: path(home) });
+        directories.push(Directory { id: home.identity().directory_id, path: path_of(home) });
     }
 
     for dir in online {
         let id = dir.identity().directory_id;
-        if all.iter().all(|it| it.id != id) {
-            all.push(Directory { id, path: path(dir) });
+        if directories.iter().all(|directory| directory.id != id) {
+            directories.push(Directory { id, path: path_of(dir) });
         }
     }
-    all
+    directories
 }
 
-/// The number of the node's partitions in a directory.
-fn count(image: &Image, node: NodeId, directory: Uuid, is_home: bool) -> usize {
-    let of_topic = |topic: &Arc<TopicImage>| {
-        let numbered = (0..).zip(&topic.partitions);
-        let ours = numbered.filter(|(_, partition)| partition.replicas.contains(&node));
-        let there = ours.filter(|(number, _)| match topic.directory(*number, node) {
-            Some(id) => id == directory,
-            None => is_home,
-        });
-        there.count()
+/// The number of replicas that the metadata assigns to one log directory of `node`. A replica for which it names no directory is in `home`.
+fn count_partitions_in_dir(
+    image: &Image,
+    node: NodeId,
+    directory: Uuid,
+    home: Option<Uuid>,
+) -> usize {
+    let count_in_topic = |topic: &Arc<TopicImage>| {
+        let indexed_partitions = (0..).zip(&topic.partitions);
+        let on_node =
+            indexed_partitions.filter(|(_, partition)| partition.replicas.contains(&node));
+        let in_directory =
+            on_node.filter(|(partition_index, _)| match topic.directory(*partition_index, node) {
+                Some(id) => id == directory,
+                None => home == Some(directory),
+            });
+        in_directory.count()
     };
-    image.topics().map(of_topic).sum()
+    image.topics().map(count_in_topic).sum()
 }
 
-/// Starts the threads that make the logs of a directory durable. If that fails, the directory is not at
-/// fault, so the node does not start instead of running without it.
-fn storage(node: NodeId, dir: LogDir) -> Result<Arc<Storage>, StartError> {
+/// Prepares an opened log directory for its partitions, and starts the threads that sync its logs. If that fails, the directory is not at fault, so the node does not start instead of running without it.
+fn start_storage(node: NodeId, dir: LogDir) -> Result<Arc<Storage>, StartError> {
+    // The ballast file holds a few megabytes that are released when the disk fills up.
     dir.keep_ballast();
     let dir = Arc::new(dir);
     let syncer = Syncer::start(dir.clone(), WorkerNotifier::start(dir.env()))?;
-    let partitions = AtomicUsize::new(0);
+    let partition_count = AtomicUsize::new(0);
     Ok(Arc::new(Storage {
         node,
         syncer: Arc::new(syncer),
         dir,
-        partitions,
+        partitions: partition_count,
         traffic: Default::default(),
     }))
 }
 
-/// Whether the directory works but is the wrong one. Starting without it would hide the mistake.
-fn is_a_mistake(error: &LogDirError) -> bool {
+/// Whether a log directory works but is the wrong one: in use, or of another node, cluster or program. Starting without it would hide the mistake.
+fn is_configuration_error(error: &LogDirError) -> bool {
     match error {
         LogDirError::Locked { .. }
         | LogDirError::Foreign { .. }
@@ -350,15 +388,20 @@ impl LogDirs {
 
     /// The directory of a partition's replica on this node; `None` if that directory is offline.
     #[must_use]
-    pub(crate) fn of(&self, topic: &TopicImage, partition: i32) -> Option<&Arc<Storage>> {
-        let id = topic.directory(partition, self.node).unwrap_or(self.home);
+    pub(crate) fn dir_of_replica(
+        &self,
+        topic: &TopicImage,
+        partition: i32,
+    ) -> Option<&Arc<Storage>> {
+        let id = topic.directory(partition, self.node).unwrap_or(self.home_id);
         self.online.iter().find(|storage| storage.dir.identity().directory_id == id)
     }
 
     /// The state of a partition's replica on this node.
     #[must_use]
+    #[deprecated = "RN:pub:9115543:health:replica_health"]
     pub fn health(&self, topic: &TopicImage, partition: i32) -> ReplicaHealth {
-        match self.of(topic, partition) {
+        match self.dir_of_replica(topic, partition) {
             None => ReplicaHealth::Offline,
             Some(storage) if storage.dir.fenced().is_some() => ReplicaHealth::Fenced,
             Some(_) => ReplicaHealth::Works,
@@ -367,75 +410,83 @@ impl LogDirs {
 
     /// Whether all directories are online and not fenced.
     #[must_use]
+    #[deprecated = "RN:pub:6432375:all_work:are_all_healthy"]
     pub fn all_work(&self) -> bool {
         self.offline.is_empty() && self.dirs().all(|dir| dir.fenced().is_none())
     }
 
-    /// The directories that accept new partitions, with the number of partitions in each. `None` if
-    /// the home is the only one. Full directories are included only if all are full, and fenced ones
-    /// only if all are fenced.
-    pub(crate) fn loads(&self) -> Option<DirectoryLoads> {
+    /// The log directories that accept new partitions, with the number of partitions in each, so that the controller can choose one. `None` if there is no choice, because the default directory is the only one. Full directories are included only if all are full, and fenced (failed) ones only if all are fenced.
+    pub(crate) fn directory_loads(&self) -> Option<DirectoryLoads> {
         if let [only] = self.online.as_slice()
-            && only.dir.identity().directory_id == self.home
+            && only.dir.identity().directory_id == self.home_id
             && self.offline.is_empty()
         {
             return None;
         }
 
-        let working = |storage: &&Arc<Storage>| storage.dir.fenced().is_none();
-        let roomy = |storage: &&Arc<Storage>| working(storage) && !storage.dir.is_full();
-        let load = |storage: &Arc<Storage>| {
-            let partitions = storage.partitions.load(Ordering::Relaxed);
-            (storage.dir.identity().directory_id, u64::try_from(partitions).unwrap_or(u64::MAX))
+        let is_working = |storage: &&Arc<Storage>| storage.dir.fenced().is_none();
+        let has_free_space =
+            |storage: &&Arc<Storage>| is_working(storage) && !storage.dir.is_full();
+        let load_of = |storage: &Arc<Storage>| {
+            let partition_count = storage.partitions.load(Ordering::Relaxed);
+            (
+                storage.dir.identity().directory_id,
+                u64::try_from(partition_count).unwrap_or(u64::MAX),
+            )
         };
-        let mut loads: Vec<_> = self.online.iter().filter(roomy).map(load).collect();
+        let mut loads: Vec<_> = self.online.iter().filter(has_free_space).map(load_of).collect();
         if loads.is_empty() {
-            loads = self.online.iter().filter(working).map(load).collect();
+            loads = self.online.iter().filter(is_working).map(load_of).collect();
         }
         if loads.is_empty() {
-            loads = self.online.iter().map(load).collect();
+            loads = self.online.iter().map(load_of).collect();
         }
         Some(DirectoryLoads { node: self.node, loads })
     }
 
-    /// The log directories that are old copies: their saved broker epoch is below the one that `runs` has for their last use. The
-    /// metadata directory cannot tell by itself that another disk was restored.
-    pub(crate) fn behind(&self, runs: &BTreeMap<Uuid, i64>) -> Vec<Uuid> {
-        let mut behind = Vec::new();
-        for dir in self.beside_metadata() {
+    /// Finds the log directories that were restored from an old copy: the broker epoch saved in them is below the one that `last_epochs` has for their last use. The metadata directory cannot tell by itself that another disk was restored.
+    pub(crate) fn find_stale_dirs(&self, last_epochs: &BTreeMap<Uuid, i64>) -> Vec<Uuid> {
+        let mut stale_ids = Vec::new();
+        for dir in self.dirs_without_metadata() {
             let id = dir.identity().directory_id;
-            if dir.last_run().zip(runs.get(&id)).is_some_and(|(saved, known)| saved < *known) {
+            if dir
+                .last_run()
+                .zip(last_epochs.get(&id))
+                .is_some_and(|(saved_epoch, last_epoch)| saved_epoch < *last_epoch)
+            {
                 tracing::warn!(
                     dir = %dir.path().display(),
                     "this log directory is an old copy. Its replicas do not lead until they have copied what they lack"
                 );
-                behind.push(id);
+                stale_ids.push(id);
             }
         }
-        behind
+        stale_ids
     }
 
-    /// Saves `epoch` as the last use in each log directory other than the one with the metadata. Returns those for which that
-    /// succeeded.
-    pub(crate) fn begin_run(&self, epoch: i64) -> impl Iterator<Item = (Uuid, i64)> {
-        self.beside_metadata().filter_map(move |dir| {
+    /// Saves the broker epoch `epoch` in each log directory other than the one with the metadata, so that an old copy of it can be recognized. Returns the directories for which that succeeded.
+    pub(crate) fn save_broker_epoch(&self, epoch: i64) -> impl Iterator<Item = (Uuid, i64)> {
+        self.dirs_without_metadata().filter_map(move |dir| {
             dir.save_high_watermarks(|saved| saved.run = Some(epoch)).ok()?;
             Some((dir.identity().directory_id, epoch))
         })
     }
 
-    fn beside_metadata(&self) -> impl Iterator<Item = &Arc<LogDir>> {
-        self.dirs().filter(|dir| dir.identity().directory_id != self.metadata_id)
+    fn dirs_without_metadata(&self) -> impl Iterator<Item = &Arc<LogDir>> {
+        self.dirs().filter(|dir| dir.identity().directory_id != self.metadata_dir_id)
     }
 
     /// Releases the metadata directory, so that another process can use it.
     pub(crate) fn close(&self) {
-        *self.metadata.lock() = None;
+        *self.metadata_claim.lock() = None;
     }
 
-    fn report(&self, image: &Image) {
+    /// Logs an error for each log directory that could not be opened, with the number of its partitions.
+    fn log_offline_dirs(&self, image: &Image) {
         for dir in &self.offline {
-            let partitions = dir.id.map_or(0, |id| count(image, self.node, id, id == self.home));
+            let partitions = dir
+                .id
+                .map_or(0, |id| count_partitions_in_dir(image, self.node, id, Some(self.home_id)));
             tracing::error!(
                 dir = %dir.path.display(), partitions, reason = %dir.reason,
                 "a log directory is offline, and so are its partitions; all others are served. \

@@ -25,29 +25,31 @@ use tokio::sync::Notify;
 use crate::limits::MOVE_REST_BYTES_MAX;
 use crate::node::Node;
 use crate::observer::Observer;
-use crate::pace::{Stop, Throttle};
 use crate::replicas::Replicas;
+use crate::throttle::{StopSignal, Throttle, UNLIMITED_RATE};
 use crate::topic_table::TopicRef;
 
 /// The time between two attempts to record a directory.
-const RECORD_AGAIN_AFTER: Duration = Duration::from_millis(50);
+const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 
 /// The file with the moves to a log directory. Each line has a topic id and a partition.
-const LIST: &str = "moves";
-const LIST_BYTES_MAX: u64 = 64 << 20;
+const MOVES_FILE: &str = "moves";
+const MOVES_FILE_BYTES_MAX: u64 = 64 << 20;
 
-/// A move that waits or is under way.
+/// A move of a replica to another log directory that is pending or under way.
 #[derive(Debug)]
+#[deprecated = "RN:pub:4866283:Move:LogDirMove"]
 pub struct Move {
     /// The log directory that gets the replica.
     pub target: Arc<Storage>,
     /// How much of the replica is there.
     pub progress: TransferProgress,
-    cancel: Stop,
+    cancel: StopSignal,
 }
 
 /// Why a replica is not moved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:7333775:MoveRefusal:LogDirMoveError"]
 pub enum MoveRefusal {
     /// The path is not one of `log.dirs`.
     UnknownDirectory,
@@ -57,58 +59,60 @@ pub enum MoveRefusal {
     Storage,
 }
 
-/// A replica that has resigned for its move, and the directory with its second copy.
-pub(crate) type Switching = Option<(Arc<Partition>, Arc<Storage>)>;
+/// A replica that has stopped serving to finish its move, and the log directory with its second copy.
+pub(crate) type PendingSwitch = Option<(Arc<Partition>, Arc<Storage>)>;
 
-/// The moves of this node: at most one for each replica.
+/// The moves of replicas between this node's log directories: at most one for each replica.
 #[derive(Debug)]
+#[deprecated = "RN:pub:7722739:Moves:LogDirMoves"]
 pub struct Moves {
     node: Arc<Node>,
     replicas: Arc<Replicas>,
     observer: Arc<dyn Observer>,
-    wanted: Mutex<BTreeMap<PartitionId, Arc<Move>>>,
-    added: Notify,
+    pending: Mutex<BTreeMap<PartitionId, Arc<Move>>>,
+    move_added: Notify,
     /// What the file of each directory says. Held while the files are written.
-    saved: Mutex<BTreeMap<PathBuf, String>>,
-    /// Held while files are copied. Taken before `switching`.
-    copying: Mutex<()>,
-    /// Held during step 2, and while a metadata change is applied.
-    pub(crate) switching: Mutex<Switching>,
+    saved_files: Mutex<BTreeMap<PathBuf, String>>,
+    /// Held while files are copied. Taken before `pending_switch`.
+    copy_lock: Mutex<()>,
+    /// Held while the rest of a log is copied, and while a metadata change is applied.
+    pub(crate) pending_switch: Mutex<PendingSwitch>,
 }
 
 impl Moves {
-    /// No replica moves until one is asked to.
+    /// Creates the manager of moves between log directories, without any pending move.
     #[must_use]
     pub fn new(replicas: Arc<Replicas>, observer: Arc<dyn Observer>) -> Moves {
         Moves {
             node: replicas.node.clone(),
             replicas,
             observer,
-            wanted: Mutex::default(),
-            added: Notify::new(),
-            saved: Mutex::default(),
-            copying: Mutex::default(),
-            switching: Mutex::new(None),
+            pending: Mutex::default(),
+            move_added: Notify::new(),
+            saved_files: Mutex::default(),
+            copy_lock: Mutex::default(),
+            pending_switch: Mutex::new(None),
         }
     }
 
     /// Cancels all moves, and waits until no file is being copied.
     pub fn stop(&self) {
-        for job in self.wanted.lock().values() {
+        for job in self.pending.lock().values() {
             job.cancel.stop();
         }
-        drop(self.copying.lock());
+        drop(self.copy_lock.lock());
     }
 }
 
 /// Throttles a move to the rate that is set at the moment, and stops it when the replica is gone.
-struct MovePace<'a> {
+struct MoveThrottle<'a> {
     node: &'a Node,
     replica: &'a Partition,
     throttle: Mutex<Throttle<'a>>,
 }
 
-impl Pace for MovePace<'_> {
+impl Pace for MoveThrottle<'_> {
+    /// Sleeps after a copy step of `bytes`, at the current rate limit. Returns false if the move has to stop.
     fn spent(&self, bytes: u64) -> bool {
         let mut throttle = self.throttle.lock();
         throttle.bytes_per_second = self.node.config().move_bytes_per_second;
@@ -117,8 +121,13 @@ impl Pace for MovePace<'_> {
 }
 
 impl Moves {
-    /// Begins to move a replica to the log directory at `path`. Cancels a move to any other directory.
-    pub fn move_replica(&self, topic: &str, index: i32, path: &Path) -> Result<(), MoveRefusal> {
+    /// Queues a move of a replica to the log directory at `path`, as for `AlterReplicaLogDirs`. Cancels a move to any other directory.
+    pub fn move_replica(
+        &self,
+        topic: &str,
+        partition_index: i32,
+        path: &Path,
+    ) -> Result<(), MoveRefusal> {
         let Some(target) =
             self.replicas.log_dirs.online().iter().find(|storage| storage.dir.path() == path)
         else {
@@ -134,7 +143,7 @@ impl Moves {
             .replicas
             .topics
             .topic(TopicRef::Name(topic))
-            .and_then(|topic| topic.replica(index));
+            .and_then(|topic| topic.replica(partition_index));
         let replica = replica.ok_or(MoveRefusal::NoReplica)?;
 
         let cannot_copy =
@@ -143,26 +152,27 @@ impl Moves {
             return Err(MoveRefusal::Storage);
         }
 
-        let mut wanted = self.wanted.lock();
-        if wanted.get(replica.id()).is_none_or(|known| !Arc::ptr_eq(&known.target, target)) {
+        let mut pending = self.pending.lock();
+        if pending.get(replica.id()).is_none_or(|existing| !Arc::ptr_eq(&existing.target, target)) {
             // Queue the move even if the replica is in the target now, because it may be too late to cancel its move away from there.
-            let job = Move {
+            let new_move = Move {
                 target: target.clone(),
                 progress: TransferProgress::default(),
-                cancel: Stop::default(),
+                cancel: StopSignal::default(),
             };
-            if let Some(before) = wanted.insert(replica.id().clone(), Arc::new(job)) {
-                before.cancel.stop();
+            if let Some(replaced) = pending.insert(replica.id().clone(), Arc::new(new_move)) {
+                replaced.cancel.stop();
             }
-            self.added.notify_one();
+            self.move_added.notify_one();
         }
         Ok(())
     }
 
     /// The move of a replica to another log directory, if there is one.
     #[must_use]
+    #[deprecated = "RN:pub:9721306:move_of:pending_move_of"]
     pub fn move_of(&self, replica: &Partition) -> Option<Arc<Move>> {
-        let job = self.wanted.lock().get(replica.id()).cloned();
+        let job = self.pending.lock().get(replica.id()).cloned();
         job.filter(|job| !Arc::ptr_eq(&job.target, replica.storage()))
     }
 
@@ -170,32 +180,33 @@ impl Moves {
     pub async fn save(self: &Arc<Moves>) {
         let moves = self.clone();
         // The runtime is stopping if there is an error.
-        let _ = env::blocking(move || moves.write_lists()).await;
+        let _ = env::blocking(move || moves.write_move_files()).await;
     }
 
-    /// Rewrites the list of moves in each working log directory, if it has changed. It blocks.
-    fn write_lists(&self) {
-        let mut saved = self.saved.lock();
+    /// Rewrites the file in each working log directory that lists the pending moves into it, if that list has changed. The next start resumes them. It blocks.
+    fn write_move_files(&self) {
+        let mut saved_files = self.saved_files.lock();
         let disk = &self.node.env.disk;
-        for storage in self.replicas.log_dirs.online().iter().filter(|it| it.dir.fenced().is_none())
+        for storage in
+            self.replicas.log_dirs.online().iter().filter(|storage| storage.dir.fenced().is_none())
         {
-            let line = |(id, job): (&PartitionId, &Arc<Move>)| {
+            let line_for = |(id, job): (&PartitionId, &Arc<Move>)| {
                 Arc::ptr_eq(&job.target, storage)
                     .then(|| format!("{} {}\n", id.topic_id.0, id.index))
             };
-            let path = storage.dir.path().join(LIST);
-            let list: String = self.wanted.lock().iter().filter_map(line).collect();
-            if saved.get(&path).map_or("", String::as_str) == list {
+            let path = storage.dir.path().join(MOVES_FILE);
+            let content: String = self.pending.lock().iter().filter_map(line_for).collect();
+            if saved_files.get(&path).map_or("", String::as_str) == content {
                 continue;
             }
 
-            let written = if list.is_empty() {
+            let result = if content.is_empty() {
                 disk.remove_file(&path)
             } else {
-                disk.replace(&path, list.as_bytes())
+                disk.replace(&path, content.as_bytes())
             };
-            match written {
-                Ok(()) => drop(saved.insert(path, list)),
+            match result {
+                Ok(()) => drop(saved_files.insert(path, content)),
                 Err(error) => {
                     tracing::warn!(file = %path.display(), %error, "cannot save the moves, so a restart may end them");
                 }
@@ -203,82 +214,91 @@ impl Moves {
         }
     }
 
-    /// Resumes the moves that the last process has saved. It blocks.
+    /// Queues the moves between log directories again that the last process has saved in their target directories. It blocks.
     pub fn resume(&self) {
         for dir in self.replicas.log_dirs.dirs() {
-            let path = dir.path().join(LIST);
-            let Ok(list) = self.node.env.disk.read(&path, LIST_BYTES_MAX) else { continue };
-            let list = String::from_utf8_lossy(&list).into_owned();
-            for (id, number) in list.lines().filter_map(|line| line.split_once(' ')) {
-                let topic = id
-                    .parse()
-                    .ok()
-                    .and_then(|id| self.replicas.topics.topic(TopicRef::Id(metadata::TopicId(id))));
-                if let Some((topic, number)) = topic.zip(number.parse().ok())
-                    && let Err(refusal) = self.move_replica(&topic.name, number, dir.path())
+            let path = dir.path().join(MOVES_FILE);
+            // A directory without the file has no moves.
+            let Ok(content) = self.node.env.disk.read(&path, MOVES_FILE_BYTES_MAX) else {
+                continue;
+            };
+            let content = String::from_utf8_lossy(&content).into_owned();
+            for (topic_id, partition_index) in
+                content.lines().filter_map(|line| line.split_once(' '))
+            {
+                let topic = topic_id.parse().ok().and_then(|topic_id| {
+                    self.replicas.topics.topic(TopicRef::Id(metadata::TopicId(topic_id)))
+                });
+                if let Some((topic, partition_index)) = topic.zip(partition_index.parse().ok())
+                    && let Err(error) = self.move_replica(&topic.name, partition_index, dir.path())
                 {
-                    tracing::warn!(topic = %topic.name, partition = number, ?refusal, "cannot continue the move to another log directory");
+                    tracing::warn!(topic = %topic.name, partition = partition_index, refusal = ?error, "cannot continue the move to another log directory");
                 }
             }
-            self.saved.lock().insert(path, list);
+            self.saved_files.lock().insert(path, content);
         }
     }
 
-    /// Carries out the pending moves one at a time, until the task is aborted.
+    /// Carries out the pending moves between log directories one at a time, until the task is aborted.
+    #[deprecated = "RN:pub:88860:move_replicas:run"]
     pub async fn move_replicas(self: Arc<Moves>) {
         loop {
             self.save().await;
-            let next =
-                self.wanted.lock().first_key_value().map(|(id, job)| (id.clone(), job.clone()));
-            let Some((id, job)) = next else {
-                self.added.notified().await;
+            let next_move =
+                self.pending.lock().first_key_value().map(|(id, job)| (id.clone(), job.clone()));
+            let Some((id, job)) = next_move else {
+                self.move_added.notified().await;
                 continue;
             };
 
-            if let Some(replica) =
-                self.replica_of(&id).filter(|it| !Arc::ptr_eq(it.storage(), &job.target))
+            if let Some(replica) = self
+                .local_replica(&id)
+                .filter(|replica| !Arc::ptr_eq(replica.storage(), &job.target))
             {
-                self.carry_out(&replica, &job).await;
-                self.replicas.remove_deleted();
+                self.execute_move(&replica, &job).await;
+                self.replicas.purge_deleted_files();
             }
-            self.wanted.lock().retain(|_, other| !Arc::ptr_eq(other, &job));
+            // A newer move of the same replica stays.
+            self.pending.lock().retain(|_, other| !Arc::ptr_eq(other, &job));
         }
     }
 
-    fn replica_of(&self, id: &PartitionId) -> Option<Arc<Partition>> {
+    fn local_replica(&self, id: &PartitionId) -> Option<Arc<Partition>> {
         self.replicas.topics.topic(TopicRef::Id(id.topic_id))?.replica(id.index)
     }
 
-    /// Copies a replica to the target of `job`. Then records in the metadata where to reopen it: in the target, or after a failure in
-    /// its old directory.
-    async fn carry_out(self: &Arc<Moves>, replica: &Arc<Partition>, job: &Arc<Move>) {
+    /// Copies a replica to the target log directory of `job`. Then records in the metadata where to reopen it: in the target, or after a failure in its old directory.
+    async fn execute_move(self: &Arc<Moves>, replica: &Arc<Partition>, job: &Arc<Move>) {
         let moves = self.clone();
-        let moved = replica.clone();
-        let moved_job = job.clone();
-        let copied = env::blocking(move || moves.transfer(&moved, &moved_job)).await;
+        let replica_to_copy = replica.clone();
+        let job_to_copy = job.clone();
+        let copy_result =
+            env::blocking(move || moves.copy_replica(&replica_to_copy, &job_to_copy)).await;
         let PartitionId { topic, index: partition, .. } = replica.id();
         let to = job.target.dir.path().display().to_string();
 
-        match &copied {
+        match &copy_result {
             Ok(Ok(())) => tracing::info!(%topic, partition, to, "copied the partition"),
+            // The move was cancelled, the replica is gone, or the node is stopping.
             Ok(Err(LogError::Closed)) | Err(_) => {}
             Ok(Err(error)) => {
                 tracing::error!(%topic, partition, to, %error, "cannot move the partition");
             }
         }
 
-        let storage = if matches!(copied, Ok(Ok(()))) { &job.target } else { replica.storage() };
-        // Retry until the change is applied. A request without an answer may still take effect, so it cannot be abandoned.
+        let storage =
+            if matches!(copy_result, Ok(Ok(()))) { &job.target } else { replica.storage() };
+        // Retry until the change is applied. A request without a response may still take effect, so it cannot be abandoned.
         while let Some(change) = self.directory_change(replica, storage) {
             let outcome = self.node.submit(Operation::ChangeDirectory(change)).await;
             if !matches!(outcome, Ok(Outcome::DirectoryChanged(Ok(())))) {
                 tracing::debug!(%topic, partition, ?outcome, "the directory is not recorded yet");
-                env::clock::sleep(RECORD_AGAIN_AFTER).await;
+                env::clock::sleep(RETRY_BACKOFF).await;
             }
         }
     }
 
-    /// The request that opens a resigned replica again. `None` if there is no need for one.
+    /// Builds the metadata change that assigns `replica` to the log directory `storage`, which reopens it there after it has stopped serving for a move. `None` if no change is needed: the replica still serves, has been reopened, or is gone.
     fn directory_change(
         &self,
         replica: &Arc<Partition>,
@@ -287,7 +307,8 @@ impl Moves {
         // Take the image before the check below, so that its partition epoch is not that of a later replica.
         let image = self.node.image();
         let id = replica.id();
-        self.replica_of(id).filter(|now| Arc::ptr_eq(now, replica) && now.is_retired())?;
+        self.local_replica(id)
+            .filter(|current| Arc::ptr_eq(current, replica) && current.is_retired())?;
         Some(DirectoryChange {
             topic: id.topic_id,
             partition: id.index,
@@ -298,45 +319,47 @@ impl Moves {
         })
     }
 
-    /// Steps 1 and 2: copies the log while it is in use, resigns the replica, and copies the rest. [`LogError::Closed`] means that the
-    /// move was cancelled, or that the replica is gone.
-    fn transfer(&self, replica: &Arc<Partition>, job: &Move) -> Result<(), LogError> {
-        let _copying = self.copying.lock();
-        let go_on = |after| {
-            let is_wanted = job.cancel.wait(after) && !replica.is_retired();
-            if is_wanted { Ok(()) } else { Err(LogError::Closed) }
+    /// Copies a replica's log to another log directory. Copies while the log is in use, until little is left. Then stops the replica from serving, and copies the rest. [`LogError::Closed`] means that the move was cancelled, or that the replica is gone.
+    fn copy_replica(&self, replica: &Arc<Partition>, job: &Move) -> Result<(), LogError> {
+        let _copy_guard = self.copy_lock.lock();
+        let wait_unless_cancelled = |pause| {
+            let should_continue = job.cancel.wait(pause) && !replica.is_retired();
+            if should_continue { Ok(()) } else { Err(LogError::Closed) }
         };
-        go_on(Duration::ZERO)?;
+        wait_unless_cancelled(Duration::ZERO)?;
 
         let id = replica.id();
         let source = &replica.storage().dir;
         let target = &job.target.dir;
-        let throttle = Mutex::new(Throttle::new(&job.cancel, &self.node.env, source, f64::MAX));
-        let rate = MovePace { node: &self.node, replica, throttle };
+        let throttle =
+            Mutex::new(Throttle::new(&job.cancel, &self.node.env, source, UNLIMITED_RATE));
+        let move_throttle = MoveThrottle { node: &self.node, replica, throttle };
 
         let mut transfer = Transfer::begin(target, &id.topic, id.topic_id.0, id.index)?;
         loop {
             let log = replica.log()?;
             // Sync now, so that closing the log has little left to sync. A failure is ignored, because closing fails then too.
             let _ = log.sync();
-            let rest = transfer.catch_up(&log, &rate, &job.progress)?;
+            let remaining_bytes = transfer.catch_up(&log, &move_throttle, &job.progress)?;
+            // Without the quorum, the new directory could not be recorded, and the stopped replica could not be reopened.
             if self.node.is_cut_off() {
-                go_on(RECORD_AGAIN_AFTER)?;
-            } else if rest <= MOVE_REST_BYTES_MAX {
+                wait_unless_cancelled(RETRY_BACKOFF)?;
+            } else if remaining_bytes <= MOVE_REST_BYTES_MAX {
                 break;
             }
         }
 
-        let mut switching = self.switching.lock();
-        go_on(Duration::ZERO)?;
+        let mut pending_switch = self.pending_switch.lock();
+        wait_unless_cancelled(Duration::ZERO)?;
         replica.resign();
+        // The coordinators on top of the replica have to resign too.
         if let Some(topic) = self.replicas.topics.topic(TopicRef::Id(id.topic_id)) {
             self.observer.follow(&topic);
         }
 
         let log = source.open_log(&id.topic, id.index, id.topic_id.0, replica.config())?;
         transfer.finish(source, &log)?;
-        *switching = Some((replica.clone(), job.target.clone()));
+        *pending_switch = Some((replica.clone(), job.target.clone()));
         Ok(())
     }
 }

@@ -15,11 +15,11 @@ use crate::error::QuorumUnavailable;
 use crate::producer_ids::ProducerIds;
 
 /// How long an operation waits for this node to apply the metadata change that it made.
-const APPLY_WAIT: Duration = Duration::from_secs(30);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The time that the other nodes get to apply a topic's deny ACLs to a topic with copies of its messages, before the first copy is
 /// written.
-const DENIAL_SPREADS_WITHIN: Duration = Duration::from_secs(1);
+const ACL_PROPAGATION_DELAY: Duration = Duration::from_secs(1);
 
 /// This node as a member of its cluster.
 #[derive(Debug)]
@@ -35,31 +35,33 @@ pub struct Node {
     /// The settings of each group.
     pub group_settings: Arc<GroupSettingsTable>,
     /// The version of the metadata that this node has applied.
+    #[deprecated = "RN:pub:6959489:applied:applied_version"]
     pub applied: watch::Sender<u64>,
     pub(crate) config: ArcSwap<BrokerConfig>,
     producer_ids: ProducerIds,
     /// Until this deadline, other nodes may not know the newest pair of a source topic and a topic with its copies.
-    spreading_until: parking_lot::Mutex<Option<Deadline>>,
+    acl_propagation_deadline: parking_lot::Mutex<Option<Deadline>>,
 }
 
 impl Node {
-    /// A node that has applied no metadata yet.
+    /// Creates the node's shared state. Its configuration is `config_at_start` with the dynamic settings that the stored metadata has. No metadata counts as applied yet.
     #[must_use]
     pub fn new(env: Env, quorum: Quorum, config_at_start: BrokerConfig) -> Node {
-        // The applier reports settings that cannot be used.
+        // The errors are dropped here, because applying the metadata reports them.
         let config = config_at_start.in_cluster(&quorum.image()).0;
-        let applied = watch::channel(0).0;
-        quorum.wait_for_roles(applied.subscribe());
+        let applied_version = watch::channel(0).0;
+        // After a loss of contact, the node counts as cut off until it has applied what it has missed.
+        quorum.wait_for_roles(applied_version.subscribe());
         Node {
             id: NodeId(config.node_id),
             env,
             quorum,
             group_settings: Arc::new(GroupSettingsTable::new(&config)),
-            applied,
+            applied: applied_version,
             config: ArcSwap::from_pointee(config),
             config_at_start,
             producer_ids: ProducerIds::default(),
-            spreading_until: parking_lot::Mutex::default(),
+            acl_propagation_deadline: parking_lot::Mutex::default(),
         }
     }
 
@@ -84,6 +86,7 @@ impl Node {
     /// Whether the metadata quorum cannot be reached, so that another node may lead the partitions of this
     /// one by now.
     #[must_use]
+    #[deprecated = "RN:pub:1981317:is_cut_off:is_cut_off_from_quorum"]
     pub fn is_cut_off(&self) -> bool {
         self.quorum.is_cut_off()
     }
@@ -102,31 +105,32 @@ impl Node {
 
     /// Whether other nodes may have taken over partitions that this one still believes to lead.
     #[must_use]
+    #[deprecated = "RN:pub:8630405:may_be_deposed:may_have_lost_leadership"]
     pub fn may_be_deposed(&self) -> bool {
         let is_behind = || *self.applied.borrow() < self.image().version();
         !self.quorum.is_alone() && (self.is_cut_off() || is_behind())
     }
 
-    /// Whether this node decides now what retention deletes of a partition.
+    /// Whether this node may apply retention to a partition now. It has to be the leader, `log.retention.hold` has to be off, and no restore may be writing to the partition.
     pub fn may_apply_retention(&self, partition: &replication::Partition) -> bool {
-        let is_held = self.config.load().remote.holds_retention || self.is_restoring(partition);
-        self.may_delete_segments(partition) && !is_held
+        let is_on_hold = self.config.load().remote.holds_retention || self.is_restoring(partition);
+        self.may_delete_segments(partition) && !is_on_hold
     }
 
     fn is_restoring(&self, partition: &replication::Partition) -> bool {
         partition.is_mirror() && self.image().is_restoring(partition.id().topic_id)
     }
 
-    /// Whether this node may now delete local segments that the bucket has. `log.retention.hold` does not apply to those.
+    /// Whether this node may now delete local segments that tiered storage has. `log.retention.hold` does not apply to those.
     pub(crate) fn may_delete_segments(&self, partition: &replication::Partition) -> bool {
-        // A node that is cut off may have been replaced, and may have old settings. A node that doubts its clock waits for another node
-        // to confirm the time, unless its disk is full.
-        let knows_time = !self.quorum.doubts_time() || partition.storage().dir.is_full();
-        partition.is_leader() && !self.is_cut_off() && knows_time
+        // A node that is cut off from the quorum may have been replaced, and may have old settings. A node whose clock is unconfirmed waits for another node to confirm the time, unless its disk is full.
+        let may_trust_clock = !self.quorum.doubts_time() || partition.storage().dir.is_full();
+        partition.is_leader() && !self.is_cut_off() && may_trust_clock
     }
 
     /// The level of a feature in this cluster.
     #[must_use]
+    #[deprecated = "RN:pub:255616:feature:feature_level"]
     pub fn feature(&self, feature: Feature) -> i16 {
         feature.level(&self.image())
     }
@@ -142,8 +146,9 @@ impl Node {
     pub fn address_of(&self, node: NodeId) -> Option<String> {
         let image = self.image();
         let endpoints = &image.broker(node)?.endpoints;
-        let named = endpoints.iter().find(|it| it.name == self.config_at_start.node_listener);
-        named.or(endpoints.first()).map(address)
+        let inter_broker_endpoint =
+            endpoints.iter().find(|endpoint| endpoint.name == self.config_at_start.node_listener);
+        inter_broker_endpoint.or(endpoints.first()).map(address)
     }
 
     /// Allocates a producer id that was never used before.
@@ -151,37 +156,42 @@ impl Node {
         self.producer_ids.next(&self.quorum, self.id).await
     }
 
-    /// Takes or renews the lease `name` for some `time`, or ends it. Returns false if another holder has it.
+    /// Acquires or renews the cluster-wide lease `name` for `holder`, for `duration`. Releases it if that is `None`. Returns false if another holder has it.
+    #[deprecated = "RN:pub:4431231:lease:update_lease"]
     pub async fn lease(
         &self,
         name: &str,
         holder: u64,
-        time: Option<std::time::Duration>,
+        duration: Option<std::time::Duration>,
     ) -> Result<bool, QuorumUnavailable> {
         let now_ms = self.env.clock.wall_ms();
-        let ms = time.map(|time| i64::try_from(time.as_millis()).unwrap_or(i64::MAX));
-        let until_ms = ms.map(|ms| now_ms.saturating_add(ms));
+        let duration_ms =
+            duration.map(|duration| i64::try_from(duration.as_millis()).unwrap_or(i64::MAX));
+        let until_ms = duration_ms.map(|duration_ms| now_ms.saturating_add(duration_ms));
         let lease = Operation::Lease { name: name.to_owned(), holder, now_ms, until_ms };
         Ok(self.note(lease).await?.is_ok())
     }
 
     /// Waits until all live nodes have the metadata that this one has.
+    #[deprecated = "RN:pub:3729667:spread_metadata:wait_for_metadata_on_all_nodes"]
     pub async fn spread_metadata(&self) {
         self.tell_live_nodes(&AwaitMetadata(self.image().version())).await;
     }
 
-    /// Sends a request to all live nodes, and waits for their answers. A node that is too slow is about to be fenced.
+    /// Sends a request to all live nodes, and waits for their responses. Failures are ignored: a node that is too slow is about to be fenced.
+    #[deprecated = "RN:pub:865357:tell_live_nodes:broadcast_to_live_nodes"]
     pub async fn tell_live_nodes<R: link::Request>(&self, request: &R) {
         let image = self.image();
-        let live = image.brokers().filter(|node| !node.fenced);
-        let calls = live.map(|node| self.link().call(node.id, request, crate::limits::SPREAD_WAIT));
+        let live_nodes = image.brokers().filter(|node| !node.fenced);
+        let calls =
+            live_nodes.map(|node| self.link().call(node.id, request, crate::limits::SPREAD_WAIT));
         futures_util::future::join_all(Vec::from_iter(calls)).await;
     }
 
-    /// Submits a metadata change and waits until this node has applied it.
+    /// Submits a metadata change to the controller, and waits until this node has applied it. A dry run changes nothing, so it does not wait. Also fails if the credentials of the requesting user have ended meanwhile.
     #[env::boxed]
     pub async fn submit(&self, operation: Operation) -> Result<Outcome, QuorumUnavailable> {
-        let is_question = operation.is_validation();
+        let is_dry_run = operation.is_validation();
         let outcome = self
             .quorum
             .submit(operation)
@@ -190,14 +200,13 @@ impl Node {
         if outcome == Outcome::LoginEnded {
             return Err(QuorumUnavailable("the login of this request has ended".into()));
         }
-        if !is_question {
+        if !is_dry_run {
             self.catch_up().await;
         }
         Ok(outcome)
     }
 
-    /// Makes the ACLs that deny reading the topic `source` apply to the topic `target` too. The broker calls this before it copies a
-    /// message between them. If there are such ACLs, it waits until the other nodes have had time to learn of the pair.
+    /// Makes the ACLs that deny reading the topic `source` apply to the topic `target` too, by recording the pair in the metadata. The broker calls this before it copies a message between them, such as a dead letter. If there are such ACLs, it waits until the other nodes have had time to learn of the pair.
     #[env::boxed]
     pub async fn protect_copies(
         &self,
@@ -211,27 +220,29 @@ impl Node {
         }
 
         let acls = image.policy().acls();
-        let is_new = !acls.copies().contains(source, target);
-        if is_new {
-            *self.spreading_until.lock() = Some(Deadline::after(DENIAL_SPREADS_WITHIN));
+        let is_new_pair = !acls.copies().contains(source, target);
+        if is_new_pair {
+            *self.acl_propagation_deadline.lock() = Some(Deadline::after(ACL_PROPAGATION_DELAY));
             let change =
                 access::Change::AddCopy { source: source.to_owned(), target: target.to_owned() };
             self.submit(Operation::ChangePolicy(vec![change])).await?;
         }
 
-        let is_spreading =
-            is_new || self.spreading_until.lock().is_some_and(|until| !until.has_passed());
-        let has_denial =
+        let is_propagating = is_new_pair
+            || self.acl_propagation_deadline.lock().is_some_and(|deadline| !deadline.has_passed());
+        let has_deny_acl =
             |topic: &str| acls.covering(access::Resource::topic(topic)).any(|acl| !acl.allows);
-        let is_denied =
-            || has_denial(source) || acls.copies().sources_of(source).into_iter().any(has_denial);
-        if is_spreading && !self.quorum.is_alone() && is_denied() {
-            env::clock::sleep(DENIAL_SPREADS_WITHIN).await;
+        let is_source_denied = || {
+            has_deny_acl(source) || acls.copies().sources_of(source).into_iter().any(has_deny_acl)
+        };
+        if is_propagating && !self.quorum.is_alone() && is_source_denied() {
+            env::clock::sleep(ACL_PROPAGATION_DELAY).await;
         }
         Ok(())
     }
 
-    /// Declares the service with this subject pattern, or deletes its declaration if `mode` is `None`.
+    /// Registers the request/reply service with this subject pattern in the metadata, or deletes its registration if `mode` is `None`. The inner error is the controller's rejection.
+    #[deprecated = "RN:pub:2957646:declare:declare_service"]
     pub async fn declare(
         &self,
         pattern: &str,
@@ -240,7 +251,8 @@ impl Node {
         self.note(Operation::Declare(pattern.to_owned(), mode)).await
     }
 
-    /// Changes an application or a template of notices.
+    /// Changes an application or a template of the notification service in the metadata. The inner error is the controller's rejection.
+    #[deprecated = "RN:pub:8960910:change_catalog:change_notification_catalog"]
     pub async fn change_catalog(
         &self,
         request: metadata::CatalogRequest,
@@ -248,7 +260,8 @@ impl Node {
         self.note(Operation::ChangeCatalog(Box::new(request))).await
     }
 
-    /// Submits a change whose outcome has no value.
+    /// Submits a metadata change that returns no value, and waits until this node has applied it. The outer error says that the quorum is unavailable, and the inner one that the controller has rejected the change.
+    #[deprecated = "RN:pub:6105200:note:submit_update"]
     pub async fn note(
         &self,
         operation: Operation,
@@ -259,20 +272,22 @@ impl Node {
         }
     }
 
-    /// Waits until this node has applied the newest metadata that it has.
+    /// Waits until this node's partitions and settings reflect the newest metadata that it has received. Gives up with a warning after `APPLY_TIMEOUT`.
     #[env::boxed]
+    #[deprecated = "RN:pub:4990696:catch_up:wait_until_applied"]
     pub async fn catch_up(&self) {
         let version = self.quorum.image().version();
         let mut applied = self.applied.subscribe();
-        let reacted = applied.wait_for(|applied| *applied >= version);
-        if env::clock::timeout(APPLY_WAIT, reacted).await.is_none() {
+        let caught_up = applied.wait_for(|applied| *applied >= version);
+        if env::clock::timeout(APPLY_TIMEOUT, caught_up).await.is_none() {
             tracing::warn!(version, "still applying a metadata change");
         }
     }
 }
 
-/// `host:port`, as a resolver takes it.
+/// Formats an endpoint as `host:port`, with brackets around an IPv6 address.
 #[must_use]
+#[deprecated = "RN:pub:8966862:address:endpoint_address"]
 pub fn address(endpoint: &Endpoint) -> String {
     if endpoint.host.contains(':') {
         format!("[{}]:{}", endpoint.host, endpoint.port)
@@ -283,23 +298,26 @@ pub fn address(endpoint: &Endpoint) -> String {
 
 /// What a caller wants of an operation on the metadata.
 #[derive(Clone, Debug)]
+#[deprecated = "RN:pub:3093900:Intent:SubmitMode"]
 pub enum Intent {
     /// Only to learn whether it would succeed.
+    #[deprecated = "RN:pub:7362497:Validate:ValidateOnly"]
     Validate,
     /// To carry it out for the broker itself.
     Apply,
-    /// To carry it out for a user, unless that login has ended when the controller decides.
+    /// To carry it out for a user, unless its credentials have ended when the controller decides.
     ApplyAs(access::Login),
 }
 
 impl Intent {
-    /// The intent to carry out an operation for `login`, or for the broker itself.
+    /// The mode that carries out an operation for the user with `login`, or without one for the broker itself.
     #[must_use]
+    #[deprecated = "RN:pub:1586035:applying:apply_for"]
     pub fn applying(login: Option<&access::Login>) -> Intent {
         login.cloned().map_or(Intent::Apply, Intent::ApplyAs)
     }
 
-    /// The operation that the controller has to get for this intent.
+    /// Wraps an operation so that the controller handles it in this mode.
     #[must_use]
     pub fn wrap(&self, operation: Operation) -> Operation {
         match self {
@@ -310,7 +328,7 @@ impl Intent {
     }
 }
 
-/// Ends once the node has applied this version of the metadata.
+/// A request whose response comes once the node has applied this version of the metadata.
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub(crate) struct AwaitMetadata(pub u64);
 

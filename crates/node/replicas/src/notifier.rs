@@ -15,16 +15,16 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, error::SendError, un
 pub(crate) struct WorkerNotifier {
     /// `None` ends the task.
     queue: UnboundedSender<Option<SyncResults>>,
-    sent: Arc<Event>,
+    results_sent: Arc<Event>,
 }
 
 impl WorkerNotifier {
-    /// Starts the task on the current runtime.
+    /// Starts the task that wakes the producers who wait for a sync, on the current runtime.
     pub fn start(env: &Env) -> WorkerNotifier {
-        let (queue, inbox) = unbounded_channel();
-        let sent = Arc::new(Event::new(&env.net));
-        env.supervisor.spawn(tell(inbox, sent.clone()));
-        WorkerNotifier { queue, sent }
+        let (queue, receiver) = unbounded_channel();
+        let results_sent = Arc::new(Event::new(&env.net));
+        env.supervisor.spawn(run_notifier(receiver, results_sent.clone()));
+        WorkerNotifier { queue, results_sent }
     }
 
     fn send(&self, results: Option<SyncResults>) {
@@ -32,7 +32,7 @@ impl WorkerNotifier {
         if let Err(SendError(Some(results))) = self.queue.send(results) {
             results.tell();
         }
-        self.sent.notify();
+        self.results_sent.notify();
     }
 }
 
@@ -48,12 +48,16 @@ impl Drop for WorkerNotifier {
     }
 }
 
-/// The task's loop: wakes the waiters of each sync result in `inbox`, until it receives `None`.
-async fn tell(mut inbox: UnboundedReceiver<Option<SyncResults>>, sent: Arc<Event>) {
-    while sent.notified().await {
-        while let Ok(next) = inbox.try_recv() {
-            let Some(results) = next else { return };
+/// The notifier task's loop: wakes the producers that wait for each finished sync in `receiver`, until it receives `None`.
+async fn run_notifier(
+    mut receiver: UnboundedReceiver<Option<SyncResults>>,
+    results_sent: Arc<Event>,
+) {
+    while results_sent.notified().await {
+        while let Ok(message) = receiver.try_recv() {
+            let Some(results) = message else { return };
             results.tell();
+            // Yields now and then, so that a long queue does not starve the other tasks.
             tokio::task::coop::consume_budget().await;
         }
     }

@@ -14,6 +14,7 @@ use crate::replicas::Replicas;
 
 /// Which offset to look up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:9801486:OffsetAt:OffsetSpec"]
 pub enum OffsetAt {
     /// The first offset, wherever it is stored.
     Earliest,
@@ -42,8 +43,9 @@ pub struct TimedOffset {
     pub leader_epoch: Option<LeaderEpoch>,
 }
 
-/// Why a lookup or a deletion was refused.
+/// Why an offset lookup or a deletion of records has failed.
 #[derive(Debug, thiserror::Error)]
+#[deprecated = "RN:pub:3550176:OffsetRefusal:OffsetError"]
 pub enum OffsetRefusal {
     /// The partition cannot be used.
     #[error(transparent)]
@@ -55,6 +57,7 @@ pub enum OffsetRefusal {
     #[error("offset {asked} is outside {start}..={end}")]
     OutOfRange {
         /// The requested offset.
+        #[deprecated = "RN:pub:9292855:asked:requested"]
         asked: Offset,
         /// The first offset.
         start: Offset,
@@ -67,7 +70,7 @@ pub enum OffsetRefusal {
     /// The topic is read-only.
     #[error("records of a mirror cannot be deleted before it is promoted")]
     Mirrored,
-    /// The bucket or the metadata quorum does not answer, or a backup needs the records for a moment.
+    /// The bucket or the metadata quorum does not respond, or a backup needs the records for a moment.
     #[error("{0}")]
     Unavailable(String),
     /// A delayed record would be lost.
@@ -79,7 +82,7 @@ pub enum OffsetRefusal {
 }
 
 impl OffsetAt {
-    /// Whether [`find`] is not enough for a partition, because it does not look into the bucket.
+    /// Whether this lookup has to search tiered storage, so that [`find_local_offset`] is not enough.
     #[must_use]
     pub fn needs_bucket(self, partition: &Partition) -> bool {
         matches!(self, OffsetAt::Time(_) | OffsetAt::MaxTimestamp) && partition.remote().is_some()
@@ -87,78 +90,85 @@ impl OffsetAt {
 }
 
 impl Replicas {
-    /// The last stable offset. Opens the log if it may have an open transaction.
+    /// The last stable offset of a partition. Opens a closed log only if it may have an open transaction.
+    #[deprecated = "RN:pub:8622526:stable_end:last_stable_offset"]
     pub async fn stable_end(&self, partition: &Arc<Partition>) -> Result<Offset, OffsetRefusal> {
         if let Some(log) = partition.open_log() {
             return Ok(log.last_stable(partition.high_watermark()));
         }
+        // A cleanly closed log without unacknowledged records.
         if let Some((_, end)) = partition.at_rest() {
             return Ok(end);
         }
 
-        let found = self.find_offset(partition, OffsetAt::Latest, Isolation::Committed).await?;
-        Ok(found.offset.unwrap_or_default())
+        let latest = self.find_offset(partition, OffsetAt::Latest, Isolation::Committed).await?;
+        Ok(latest.offset.unwrap_or_default())
     }
 
-    /// Looks up an offset over both tiers, among what the isolation allows to see.
+    /// Looks up an offset as `ListOffsets` does, among the records that `isolation` allows to see. A search by timestamp covers tiered storage too, and prefers its records because they are older.
     #[env::boxed]
     pub async fn find_offset(
         &self,
         partition: &Arc<Partition>,
-        at: OffsetAt,
+        spec: OffsetAt,
         isolation: Isolation,
     ) -> Result<TimedOffset, OffsetRefusal> {
         let replica = partition.clone();
-        let local = self.cold_reads.run(move || find(&replica, at, isolation)).await;
-        let local = local.map_err(|_| PartitionError::Offline)??;
+        let local_result = self.cold_reads.run(move || find(&replica, spec, isolation)).await;
+        let local_result = local_result.map_err(|_| PartitionError::Offline)??;
 
         // Read after the local search, so that records which left the disk during it are searched in the bucket.
         let local_start = partition.local_start();
-        let remote = partition.remote();
-        let Some(remote) = remote else { return Ok(local) };
-        let start = Offset(remote.start);
-        let latest = Timestamp(remote.max_timestamp);
-        let time = match at {
+        let remote_log = partition.remote();
+        let Some(remote_log) = remote_log else { return Ok(local_result) };
+        let remote_start = Offset(remote_log.start);
+        let remote_max_timestamp = Timestamp(remote_log.max_timestamp);
+        let time = match spec {
             OffsetAt::Time(time) => Some(time),
-            OffsetAt::MaxTimestamp => {
-                Some(latest).filter(|it| it.is_some() && Some(*it) >= local.timestamp)
-            }
-            _ => return Ok(local),
+            // The largest timestamp is searched in tiered storage only if no local record has a larger one.
+            OffsetAt::MaxTimestamp => Some(remote_max_timestamp).filter(|timestamp| {
+                timestamp.is_some() && Some(*timestamp) >= local_result.timestamp
+            }),
+            _ => return Ok(local_result),
         };
 
-        let found = match time
-            .zip(remote.manifest.as_ref())
-            .filter(|(time, _)| *time <= latest && start < local_start)
+        let remote_result = match time
+            .zip(remote_log.manifest.as_ref())
+            .filter(|(time, _)| *time <= remote_max_timestamp && remote_start < local_start)
         {
             Some((time, manifest)) => {
-                self.downloads.first_since(manifest, start..local_start, time).await
+                self.downloads.first_since(manifest, remote_start..local_start, time).await
             }
             None => Ok(None),
         };
 
-        Ok(match found.map_err(|error| OffsetRefusal::Unavailable(error.to_string()))? {
-            None => TimedOffset { offset: local.offset.map(|it| it.max(start)), ..local },
-            found => timed(found),
+        Ok(match remote_result.map_err(|error| OffsetRefusal::Unavailable(error.to_string()))? {
+            None => TimedOffset {
+                offset: local_result.offset.map(|offset| offset.max(remote_start)),
+                ..local_result
+            },
+            remote_result => to_timed_offset(remote_result),
         })
     }
 }
 
-fn timed(found: Option<log::TimedOffset>) -> TimedOffset {
-    found.map_or_else(TimedOffset::default, |found| TimedOffset {
-        offset: Some(found.offset),
-        timestamp: Some(found.timestamp),
-        leader_epoch: found.leader_epoch,
+fn to_timed_offset(record: Option<log::TimedOffset>) -> TimedOffset {
+    record.map_or_else(TimedOffset::default, |record| TimedOffset {
+        offset: Some(record.offset),
+        timestamp: Some(record.timestamp),
+        leader_epoch: record.leader_epoch,
     })
 }
 
-/// Looks up an offset among the records that the isolation allows to see. A search by timestamp covers only the local disk.
+/// Looks up an offset as `ListOffsets` does, among the records that `isolation` allows to see. A search by timestamp covers only the local disk. Fails while a new leader does not know its high watermark.
+#[deprecated = "RN:pub:7461960:find:find_local_offset"]
 pub fn find(
     partition: &Arc<Partition>,
-    at: OffsetAt,
+    spec: OffsetAt,
     isolation: Isolation,
 ) -> Result<TimedOffset, OffsetRefusal> {
-    if let Some(found) = find_at_rest(partition, at) {
-        return Ok(found);
+    if let Some(result) = find_in_closed_log(partition, spec) {
+        return Ok(result);
     }
 
     let log = partition.log()?;
@@ -167,46 +177,48 @@ pub fn find(
     }
 
     let end = isolation.end(partition);
-    let at_offset = |offset: Offset| TimedOffset {
+    let local_offset = |offset: Offset| TimedOffset {
         offset: Some(offset),
         timestamp: None,
         leader_epoch: log.epoch_of(offset).or_else(|| log.latest_epoch()),
     };
     let local_start = log.log_start();
-    let remote = partition.remote().filter(|it| it.manifest.is_some());
-    let start = partition.start_beside(local_start);
-    let in_bucket = |offset: Offset, leader_epoch| TimedOffset {
+    let remote_log = partition.remote().filter(|remote_log| remote_log.manifest.is_some());
+    let log_start = partition.start_beside(local_start);
+    let remote_offset = |offset: Offset, leader_epoch| TimedOffset {
         offset: Some(offset),
         timestamp: None,
         leader_epoch,
     };
 
-    Ok(match at {
-        OffsetAt::Earliest if start < local_start => in_bucket(start, None),
-        OffsetAt::Earliest | OffsetAt::EarliestLocal => at_offset(start.max(local_start)),
-        OffsetAt::Latest => at_offset(end),
-        OffsetAt::MaxTimestamp => timed(log.max_timestamp(end)?),
-        OffsetAt::Time(time) => timed(log.offset_for_time(time, end)?),
-        OffsetAt::LastTiered => remote
-            .map(|it| in_bucket(Offset(it.end - 1), it.last_epoch.map(LeaderEpoch)))
+    Ok(match spec {
+        OffsetAt::Earliest if log_start < local_start => remote_offset(log_start, None),
+        OffsetAt::Earliest | OffsetAt::EarliestLocal => local_offset(log_start.max(local_start)),
+        OffsetAt::Latest => local_offset(end),
+        OffsetAt::MaxTimestamp => to_timed_offset(log.max_timestamp(end)?),
+        OffsetAt::Time(time) => to_timed_offset(log.offset_for_time(time, end)?),
+        OffsetAt::LastTiered => remote_log
+            .map(|remote_log| {
+                remote_offset(Offset(remote_log.end - 1), remote_log.last_epoch.map(LeaderEpoch))
+            })
             .unwrap_or_default(),
         OffsetAt::EarliestPendingUpload => {
-            remote.map(|it| at_offset(Offset(it.end))).unwrap_or_default()
+            remote_log.map(|remote_log| local_offset(Offset(remote_log.end))).unwrap_or_default()
         }
     })
 }
 
-/// Answers without opening the log, if possible: for the end offset, and for empty partitions.
-fn find_at_rest(partition: &Partition, at: OffsetAt) -> Option<TimedOffset> {
+/// Looks up an offset of a closed log without opening it. That works for the end offset, and for empty partitions. `None` if the log has to be read.
+fn find_in_closed_log(partition: &Partition, spec: OffsetAt) -> Option<TimedOffset> {
     let (start, end) = partition.at_rest()?;
-    let found = TimedOffset {
+    let end_offset = TimedOffset {
         offset: Some(end),
         timestamp: None,
         leader_epoch: Some(partition.leader_epoch()),
     };
-    match at {
-        OffsetAt::Latest => Some(found),
-        OffsetAt::Earliest | OffsetAt::EarliestLocal => (start == end).then_some(found),
+    match spec {
+        OffsetAt::Latest => Some(end_offset),
+        OffsetAt::Earliest | OffsetAt::EarliestLocal => (start == end).then_some(end_offset),
         OffsetAt::MaxTimestamp | OffsetAt::Time(_) => (start == end).then(TimedOffset::default),
         OffsetAt::LastTiered | OffsetAt::EarliestPendingUpload => {
             partition.remote().is_none().then(TimedOffset::default)
@@ -214,9 +226,7 @@ fn find_at_rest(partition: &Partition, at: OffsetAt) -> Option<TimedOffset> {
     }
 }
 
-/// Deletes all records below an offset; `None` deletes all acknowledged records. Returns the new log start. `deletable` says whether
-/// the topic's `cleanup.policy` allows that, and `check` may refuse the offset. Waits for the disk, and on a tiered topic for the
-/// metadata.
+/// Deletes all records below the offset `before`, as `DeleteRecords` does; `None` deletes all acknowledged records. Returns the new log start. `deletable` says whether the topic's `cleanup.policy` allows that, and `check` may reject the offset. Waits for the disk, and on a tiered topic for the metadata.
 pub fn delete_records(
     node: &Node,
     partition: &Arc<Partition>,
@@ -232,28 +242,36 @@ pub fn delete_records(
     }
 
     let log = partition.log()?;
-    let end = partition.high_watermark();
-    let to = before.unwrap_or(end);
-    if to > end || to < Offset::ZERO {
-        return Err(OffsetRefusal::OutOfRange { asked: to, start: partition.log_start(), end });
+    let high_watermark = partition.high_watermark();
+    let new_start = before.unwrap_or(high_watermark);
+    if new_start > high_watermark || new_start < Offset::ZERO {
+        return Err(OffsetRefusal::OutOfRange {
+            asked: new_start,
+            start: partition.log_start(),
+            end: high_watermark,
+        });
     }
 
-    if to > partition.log_start().min(log.log_start()) {
-        check(to)?;
-        if to > partition.log_start()
+    if new_start > partition.log_start().min(log.log_start()) {
+        check(new_start)?;
+        // The log start of a tiered partition is in the metadata, and has to move there first.
+        if new_start > partition.log_start()
             && (partition.remote().is_some() || partition.config().tiering.is_some())
         {
-            let trimming =
-                crate::tiers::submit(node, Tier::Trim(crate::tiers::led(partition), to.0));
-            env::thread::block_on(trimming).map_err(OffsetRefusal::Unavailable)?;
+            let trim = crate::tiers::submit_tier_change(
+                node,
+                Tier::Trim(crate::tiers::partition_at_epoch(partition), new_start.0),
+            );
+            env::thread::block_on(trim).map_err(OffsetRefusal::Unavailable)?;
         }
-        match log.advance_log_start(to) {
+        match log.advance_log_start(new_start) {
             // The log was closed as idle in the meantime.
-            Err(LogError::Closed) => partition.log()?.advance_log_start(to)?,
-            advanced => advanced?,
+            Err(LogError::Closed) => partition.log()?.advance_log_start(new_start)?,
+            result => result?,
         }
     }
 
+    // Tells the followers, which then delete the records too.
     partition.announce_log_start();
     Ok(partition.log_start())
 }

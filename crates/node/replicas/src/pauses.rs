@@ -1,4 +1,4 @@
-//! Holds the high watermarks of all led partitions for a moment, so that a backup sees one state of the whole cluster.
+//! Holds the high watermarks of all partitions that this node leads for a moment, so that a backup sees one state of the whole cluster.
 //!
 //! The backup pauses every node before it resumes any. Appends and replication go on meanwhile, and only acknowledgements and
 //! consumers wait. A pause ends by itself if the backup dies.
@@ -12,28 +12,31 @@ use records::{LeaderEpoch, Offset};
 use replication::Partition;
 
 use crate::append::acknowledged;
-pub use crate::paused::PausedPartition;
-use crate::paused::{HeldPartition, Pause};
+pub use crate::pause_state::PausedPartition;
+use crate::pause_state::{PartitionSnapshot, Pause};
 use crate::replicas::Replicas;
-use crate::tiers::led;
+use crate::tiers::partition_at_epoch;
 
 /// No pause is longer.
 pub const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// How long the followers get after a pause to copy the records that only their leader had.
-const REPLICATED_WITHIN: Duration = Duration::from_secs(2);
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Replicas {
-    /// Holds the high watermarks of the partitions that this node leads, for at most `time_max`. `token` identifies the pause. Returns
-    /// false if another pause is under way.
+    /// Keeps the high watermarks of the partitions that this node leads from moving, so that a backup sees one state of the whole cluster. `token` identifies the pause, which ends by itself after `timeout`. Returns false if another pause is under way.
     #[env::boxed]
-    pub async fn pause(self: &Arc<Replicas>, token: u64, time_max: Duration) -> bool {
+    #[deprecated = "RN:pub:9478245:pause:pause_high_watermarks"]
+    pub async fn pause(self: &Arc<Replicas>, token: u64, timeout: Duration) -> bool {
         let replicas = self.clone();
-        let finding = self.cold_reads.run(move || {
-            let mut found = replicas.led_partitions();
-            found.retain(|it| it.open_log().is_some() || it.at_rest().is_some());
-            found
+        let find_partitions = self.cold_reads.run(move || {
+            let mut leaders = replicas.leader_partitions();
+            // Only an open or cleanly closed log knows its offsets.
+            leaders.retain(|partition| {
+                partition.open_log().is_some() || partition.at_rest().is_some()
+            });
+            leaders
         });
-        let Ok(partitions) = finding.await else { return false };
+        let Ok(partitions) = find_partitions.await else { return false };
 
         let mut pause = self.pause.lock();
         if pause.is_some() {
@@ -42,76 +45,93 @@ impl Replicas {
         let partitions = partitions.into_iter().map(|partition| {
             partition.set_paused(true);
             let report = PausedPartition {
-                led: led(&partition),
+                led: partition_at_epoch(&partition),
                 start: partition.log_start().0,
                 end: partition.knows_high_watermark().then(|| partition.high_watermark().0),
             };
-            HeldPartition { own_end: partition.own_end(), partition, report }
+            PartitionSnapshot { leader_end: partition.own_end(), partition, report }
         });
         *pause = Some(Pause { token, partitions: partitions.collect() });
 
         let replicas = Arc::downgrade(self);
         env::spawn(async move {
-            env::clock::sleep(time_max.min(PAUSE_MAX)).await;
-            drop(replicas.upgrade().map(|it| it.end_pause(token)));
+            env::clock::sleep(timeout.min(PAUSE_MAX)).await;
+            if let Some(replicas) = replicas.upgrade() {
+                replicas.end_pause(token);
+            }
         });
         true
     }
 
-    /// Ends a pause, and returns all partitions that this node has led meanwhile. `None` if the pause has ended before.
+    /// Lets the high watermarks move again after a backup's pause, and returns the offsets of all partitions that this node has led meanwhile. `None` if the pause has ended before.
     #[env::boxed]
+    #[deprecated = "RN:pub:3038040:resume:resume_high_watermarks"]
     pub async fn resume(&self, token: u64) -> Option<Vec<PausedPartition>> {
-        let held = self.end_pause(token)?;
-        let new = self.new_partitions(&held);
-        Some([join_all(Vec::from_iter(held.into_iter().map(with_own_end))).await, new].concat())
+        let snapshots = self.end_pause(token)?;
+        let new_leaders = self.partitions_led_since_pause(&snapshots);
+        Some(
+            [
+                join_all(Vec::from_iter(snapshots.into_iter().map(extend_to_leader_end))).await,
+                new_leaders,
+            ]
+            .concat(),
+        )
     }
 
-    /// Releases the high watermarks and returns the held partitions, if the pause `token` is still under way. Clears the reported end
-    /// of a partition whose high watermark has moved.
-    fn end_pause(&self, token: u64) -> Option<Vec<HeldPartition>> {
+    /// Lets the high watermarks move again, if the backup's pause `token` is still under way. Returns the partitions as they were when it began, but without the end offset of any whose high watermark has moved nevertheless.
+    fn end_pause(&self, token: u64) -> Option<Vec<PartitionSnapshot>> {
         let mut pause = self.pause.lock();
-        let mut all = pause.take_if(|it| it.token == token)?.partitions;
-        for HeldPartition { partition, report, .. } in &mut all {
+        let mut snapshots = pause.take_if(|pause| pause.token == token)?.partitions;
+        for PartitionSnapshot { partition, report, .. } in &mut snapshots {
             report.end.take_if(|end| *end != partition.high_watermark().0);
             partition.set_paused(false);
         }
-        Some(all)
+        Some(snapshots)
     }
 
-    /// Reports the partitions that this node has begun to lead during a pause. They were not held, so their end is known only if they
-    /// are new and empty.
-    fn new_partitions(&self, held: &[HeldPartition]) -> Vec<PausedPartition> {
-        let seen: HashSet<_> =
-            held.iter().map(|it| (it.report.led.topic, it.report.led.partition)).collect();
+    /// Describes, for a backup, the partitions that this node has begun to lead while the high watermarks of `snapshots` were paused. They were not paused, so their end offset is known only if they are new and empty.
+    fn partitions_led_since_pause(&self, snapshots: &[PartitionSnapshot]) -> Vec<PausedPartition> {
+        let paused_ids: HashSet<_> = snapshots
+            .iter()
+            .map(|snapshot| (snapshot.report.led.topic, snapshot.report.led.partition))
+            .collect();
 
-        let mut new = Vec::new();
-        for partition in self.led_partitions() {
-            let led = led(&partition);
-            if !seen.contains(&(led.topic, led.partition)) {
-                let is_empty = led.leader_epoch == 0 && partition.high_watermark() == Offset::ZERO;
-                new.push(PausedPartition { led, start: 0, end: is_empty.then_some(0) });
+        let mut reports = Vec::new();
+        for partition in self.leader_partitions() {
+            let leader_partition = partition_at_epoch(&partition);
+            if !paused_ids.contains(&(leader_partition.topic, leader_partition.partition)) {
+                let is_empty = leader_partition.leader_epoch == 0
+                    && partition.high_watermark() == Offset::ZERO;
+                reports.push(PausedPartition {
+                    led: leader_partition,
+                    start: 0,
+                    end: is_empty.then_some(0),
+                });
             }
         }
-        new
+        reports
     }
 
-    fn led_partitions(&self) -> Vec<Arc<Partition>> {
+    fn leader_partitions(&self) -> Vec<Arc<Partition>> {
         let topics = self.topics.topics();
-        topics.iter().flat_map(|it| it.partitions()).filter(|it| it.is_leader()).collect()
+        topics
+            .iter()
+            .flat_map(|topic| topic.partitions())
+            .filter(|partition| partition.is_leader())
+            .collect()
     }
 }
 
-/// Extends a report's end to the records that were acknowledged with `acks=1`, once the followers have them. If the followers do not
-/// get them in time, the backup lacks them, as a new leader would.
-async fn with_own_end(held: HeldPartition) -> PausedPartition {
-    let HeldPartition { partition, report, own_end } = held;
-    if report.end.is_none_or(|end| end >= own_end.0) {
+/// Extends the end offset that a backup copies of a partition to the records that were acknowledged with `acks=1`, once the followers have them. If the followers do not get them in time, the backup lacks them, as a new leader would.
+async fn extend_to_leader_end(snapshot: PartitionSnapshot) -> PausedPartition {
+    let PartitionSnapshot { partition, report, leader_end } = snapshot;
+    if report.end.is_none_or(|end| end >= leader_end.0) {
         return report;
     }
 
-    let replicated = acknowledged(&partition, own_end, LeaderEpoch(report.led.leader_epoch));
-    match env::clock::timeout(REPLICATED_WITHIN, replicated).await {
-        Some(Ok(())) => PausedPartition { end: Some(own_end.0), ..report },
+    let replicated = acknowledged(&partition, leader_end, LeaderEpoch(report.led.leader_epoch));
+    match env::clock::timeout(REPLICATION_TIMEOUT, replicated).await {
+        Some(Ok(())) => PausedPartition { end: Some(leader_end.0), ..report },
         _ => report,
     }
 }

@@ -20,14 +20,14 @@ use serde::{Deserialize, Serialize};
 use crate::replicas::Replicas;
 use crate::topic_table::TopicRef;
 
-const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+const EPOCH_LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Where a reader goes on.
+/// Where a consumer continues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogPosition {
     /// The topic.
     pub topic: TopicId,
-    /// The partition's number.
+    /// The partition's index.
     pub partition: i32,
     /// The leader epoch in which the offset was taken.
     pub epoch: LeaderEpoch,
@@ -35,21 +35,22 @@ pub struct LogPosition {
     pub offset: Offset,
 }
 
-/// What has become of a position.
+/// Whether a consumer's position has survived the truncations of its log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:7237281:Validation:PositionValidation"]
 pub enum Validation {
     /// It is valid, and has the current epoch here.
     Valid(LogPosition),
-    /// Records below it were discarded. The reader goes back to here.
+    /// Records below it were discarded. The consumer goes back to here.
     Truncated(LogPosition),
     /// Its partition is gone.
     TopicDeleted,
-    /// Only the leader can tell, and has not answered.
+    /// Only the leader can tell, and has not responded.
     Unknown,
 }
 
 impl Validation {
-    /// Where the reader goes on, if that is known.
+    /// Where the consumer continues, if that is known.
     #[must_use]
     pub fn position(self) -> Option<LogPosition> {
         match self {
@@ -60,41 +61,42 @@ impl Validation {
 }
 
 impl LogPosition {
-    /// Validates this position, given the offset at which its epoch has ended and the current epoch.
+    /// Checks this position for a log truncation, given the offset at which its leader epoch has ended. A position beyond that goes back to it. The result has the current leader epoch.
     #[must_use]
-    pub fn up_to(self, end: Offset, current: LeaderEpoch) -> Validation {
-        // The reader may come from a node that knows of more epochs than this one.
-        let epoch = current.max(self.epoch);
-        if self.offset <= end {
+    #[deprecated = "RN:pub:8907313:up_to:validate_against"]
+    pub fn up_to(self, epoch_end: Offset, current_epoch: LeaderEpoch) -> Validation {
+        // The consumer may come from a node that knows of more epochs than this one.
+        let epoch = current_epoch.max(self.epoch);
+        if self.offset <= epoch_end {
             Validation::Valid(LogPosition { epoch, ..self })
         } else {
-            Validation::Truncated(LogPosition { epoch, offset: end, ..self })
+            Validation::Truncated(LogPosition { epoch, offset: epoch_end, ..self })
         }
     }
 }
 
-/// Asks a leader where earlier epochs have ended. The response has an entry for each question.
+/// Requests from a leader the end offsets of earlier leader epochs. The response has an entry for each query.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct EndsOfEpochs(Vec<EpochQuestion>);
+pub(crate) struct EpochEndOffsets(Vec<EpochQuery>);
 
-link::request!(EndsOfEpochs, "partitions.ends_of_epochs", Read, Data => Vec<Option<i64>>);
+link::request!(EpochEndOffsets, "partitions.ends_of_epochs", Read, Data => Vec<Option<i64>>);
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-struct EpochQuestion {
+struct EpochQuery {
     topic: TopicId,
     partition: i32,
     epoch: i32,
     /// The newest epoch that the sender knows.
-    current: i32,
+    current_epoch: i32,
 }
 
 impl Replicas {
-    /// Whether a partition may have lost records that a reader saw in `epoch`, by an unclean
-    /// election or because its topic is not synced. Only the leader knows which ones.
+    /// Whether a partition may have lost records that a consumer saw in leader epoch `epoch`: by an unclean election, or by any change of leader if its topic is not synced to disk. Only the leader knows which ones.
     #[must_use]
     pub fn may_be_truncated(&self, topic: TopicId, partition: i32, epoch: LeaderEpoch) -> bool {
         let image = self.node.image();
-        let Some(known) = image.topic_by_id(topic).and_then(|topic| topic.partition(partition))
+        let Some(partition_image) =
+            image.topic_by_id(topic).and_then(|topic| topic.partition(partition))
         else {
             return false;
         };
@@ -102,54 +104,63 @@ impl Replicas {
             let topic = self.topic(TopicRef::Id(topic));
             topic.is_ok_and(|topic| topic.config().log.durability == Durability::Relaxed)
         };
-        known.safety.may_be_cut_after(epoch) || (known.leader_epoch > epoch && is_unsynced())
+        partition_image.safety.may_be_cut_after(epoch)
+            || (partition_image.leader_epoch > epoch && is_unsynced())
     }
 
-    /// Validates positions, and asks the leaders about those in doubt. The outcomes are in order.
+    /// Checks consumer positions for log truncation, as in KIP-320. Where the metadata cannot rule one out, requests the end offset of the position's epoch from the leader. The results are in order, and `Unknown` if no leader has responded.
     #[env::boxed]
     pub async fn validate(&self, positions: &[LogPosition]) -> Vec<Validation> {
         let image = self.node.image();
-        let mut outcomes = Vec::with_capacity(positions.len());
-        let mut doubted = BTreeMap::<NodeId, Vec<_>>::new();
+        let mut results = Vec::with_capacity(positions.len());
+        let mut queries_by_leader = BTreeMap::<NodeId, Vec<_>>::new();
         for (index, position) in positions.iter().enumerate() {
             let LogPosition { topic, partition, epoch, .. } = *position;
-            outcomes.push(match image.topic_by_id(topic).and_then(|it| it.partition(partition)) {
-                None => Validation::TopicDeleted,
-                Some(known) if !self.may_be_truncated(topic, partition, epoch) => {
-                    position.up_to(Offset::MAX, known.leader_epoch)
-                }
-                Some(known) => {
-                    let current = known.leader_epoch.0;
-                    let question = EpochQuestion { topic, partition, epoch: epoch.0, current };
-                    if let Some(leader) = known.leader {
-                        doubted.entry(leader).or_default().push((index, question));
+            results.push(
+                match image
+                    .topic_by_id(topic)
+                    .and_then(|topic_image| topic_image.partition(partition))
+                {
+                    None => Validation::TopicDeleted,
+                    Some(partition_image) if !self.may_be_truncated(topic, partition, epoch) => {
+                        position.up_to(Offset::MAX, partition_image.leader_epoch)
                     }
-                    Validation::Unknown
-                }
-            });
+                    Some(partition_image) => {
+                        let current_epoch = partition_image.leader_epoch.0;
+                        let query = EpochQuery { topic, partition, epoch: epoch.0, current_epoch };
+                        if let Some(leader) = partition_image.leader {
+                            queries_by_leader.entry(leader).or_default().push((index, query));
+                        }
+                        Validation::Unknown
+                    }
+                },
+            );
         }
 
-        let asking = doubted.into_iter().map(async |(leader, questions)| {
-            let request = EndsOfEpochs(questions.iter().map(|(_, question)| *question).collect());
-            let ends = self.node.link().call(leader, &request, ANSWER_WITHIN).await;
-            questions.into_iter().zip(ends.unwrap_or_default())
+        let calls = queries_by_leader.into_iter().map(async |(leader, queries)| {
+            let request = EpochEndOffsets(queries.iter().map(|(_, query)| *query).collect());
+            let end_offsets = self.node.link().call(leader, &request, EPOCH_LOOKUP_TIMEOUT).await;
+            queries.into_iter().zip(end_offsets.unwrap_or_default())
         });
-        for ((index, question), end) in join_all(Vec::from_iter(asking)).await.into_iter().flatten()
+        for ((index, query), epoch_end) in
+            join_all(Vec::from_iter(calls)).await.into_iter().flatten()
         {
-            if let Some(end) = end {
-                outcomes[index] =
-                    positions[index].up_to(Offset(end), LeaderEpoch(question.current));
+            if let Some(epoch_end) = epoch_end {
+                results[index] =
+                    positions[index].up_to(Offset(epoch_end), LeaderEpoch(query.current_epoch));
             }
         }
-        outcomes
+        results
     }
 
-    /// Where an earlier epoch ends in the log of a partition that this node leads.
+    /// The offset at which an earlier leader epoch ends in the log of a partition that this node leads. That is the log end if the log has no answer for the epoch.
+    #[deprecated = "RN:pub:4979381:end_of_epoch:end_offset_for_epoch"]
     pub async fn end_of_epoch(
         &self,
         partition: &Arc<Partition>,
         epoch: LeaderEpoch,
     ) -> Result<Offset, LogError> {
+        // An empty closed log need not be opened.
         if let Some((_, end)) = partition.at_rest().filter(|(start, end)| start == end) {
             return Ok(end);
         }
@@ -162,24 +173,30 @@ impl Replicas {
         self.cold_reads.run(search).await.unwrap_or(Err(LogError::Closed))
     }
 
-    /// Answers for the partitions that this node leads.
-    pub(crate) async fn ends_of_epochs(&self, request: EndsOfEpochs) -> Vec<Option<i64>> {
-        let mut ends = Vec::new();
-        for EpochQuestion { topic, partition, epoch, current } in request.0 {
+    /// Handles [`EpochEndOffsets`]: returns the end offset of each requested leader epoch. It is `None` unless this node is the partition's leader in a later epoch, at least as new as the sender's, and is in contact with the quorum.
+    pub(crate) async fn handle_epoch_end_offsets(
+        &self,
+        request: EpochEndOffsets,
+    ) -> Vec<Option<i64>> {
+        let mut end_offsets = Vec::new();
+        for EpochQuery { topic, partition, epoch, current_epoch } in request.0 {
             // A leader that has not heard of a later epoch may be the one whose records were discarded.
-            let is_current = |led: &Arc<Partition>| {
-                led.leader_epoch().0 >= current.max(epoch.saturating_add(1))
+            let is_current = |leader_partition: &Arc<Partition>| {
+                leader_partition.leader_epoch().0 >= current_epoch.max(epoch.saturating_add(1))
                     && !self.node.is_cut_off()
             };
-            let led = self.topic(TopicRef::Id(topic)).and_then(|topic| topic.partition(partition));
-            ends.push(match led.ok().filter(is_current) {
-                Some(led) => {
-                    self.end_of_epoch(&led, LeaderEpoch(epoch)).await.ok().map(|end| end.0)
-                }
+            let leader_partition =
+                self.topic(TopicRef::Id(topic)).and_then(|topic| topic.partition(partition));
+            end_offsets.push(match leader_partition.ok().filter(is_current) {
+                Some(leader_partition) => self
+                    .end_of_epoch(&leader_partition, LeaderEpoch(epoch))
+                    .await
+                    .ok()
+                    .map(|end| end.0),
                 None => None,
             });
         }
-        ends
+        end_offsets
     }
 }
 

@@ -1,4 +1,4 @@
-//! Changes the topology, and creates the topics of its queues.
+//! Changes the AMQP topology, and creates the topics of its queues.
 
 use std::sync::Arc;
 
@@ -16,10 +16,10 @@ use crate::replicas::Replicas;
 use crate::topics::CreateTopic;
 
 /// A queue's topic keeps a record until the queue is done with it, and then frees its space soon.
-const SETTINGS: [(&str, &str); 6] = [
+const QUEUE_TOPIC_SETTINGS: [(&str, &str); 6] = [
     ("cleanup.policy", "delete"),
     ("file.delete.delay.ms", "0"),
-    // Room for a body of 16 MiB with its properties.
+    // Enough for a body of 16 MiB with its properties.
     ("max.message.bytes", "17825792"),
     ("retention.bytes", "-1"),
     ("retention.ms", "-1"),
@@ -27,26 +27,28 @@ const SETTINGS: [(&str, &str); 6] = [
 ];
 
 impl Replicas {
-    /// Describes the topic to create for a new queue. That of an exclusive queue, which ends with its connection, is not synced.
+    /// Describes the single-partition topic that stores a new AMQP queue. That of an exclusive queue, which ends with its connection, is not synced to disk.
     pub fn topic_for_queue(
         &self,
         name: String,
         is_exclusive: bool,
     ) -> Result<NewTopic, ConfigError> {
-        let settings =
-            SETTINGS.into_iter().chain(is_exclusive.then_some(("durability", "relaxed")));
+        let settings = QUEUE_TOPIC_SETTINGS
+            .into_iter()
+            .chain(is_exclusive.then_some(("durability", "relaxed")));
         let configs = settings.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
         self.new_topic(CreateTopic { name, partitions: Some(1), configs, ..CreateTopic::default() })
     }
 
-    /// Submits a change of the AMQP topology, and waits until this node has applied it.
+    /// Submits a change of the AMQP exchanges, queues or bindings, and waits until this node has applied it. The inner error is the controller's rejection.
     #[env::boxed]
     pub async fn change_topology(
         &self,
         request: TopologyRequest,
         author: Option<metadata::topology::Author>,
     ) -> Result<Result<(), TopologyRefusal>, QuorumUnavailable> {
-        let directories = self.log_dirs.loads();
+        // A new queue gets a topic, for which the controller has to choose a log directory.
+        let directories = self.log_dirs.directory_loads();
         let operation = Operation::ChangeTopology { request, directories, author };
         match self.node.submit(operation).await? {
             Outcome::TopologyChanged(outcome) => Ok(outcome),
@@ -56,6 +58,7 @@ impl Replicas {
 
     /// Switches `delivery.delay` on for the topic of a queue.
     #[env::boxed]
+    #[deprecated = "RN:pub:8931864:allow_delays:enable_delivery_delay"]
     pub async fn allow_delays(&self, topic: &str) -> Result<(), QuorumUnavailable> {
         let change = ConfigChange::Incremental(vec![(
             "delivery.delay".to_owned(),
@@ -66,13 +69,15 @@ impl Replicas {
         self.node.submit(Operation::AlterConfigs { alterations }).await.map(drop)
     }
 
-    /// The epochs before `epoch` that have records, in their order, each with the offset after its last record.
+    /// Lists the leader epochs before `epoch` that have records in the log, oldest first, each with the offset after its last record. An epoch is `None` if the log does not know it.
     #[env::boxed]
+    #[deprecated = "RN:pub:1080307:earlier_epochs:end_offsets_of_earlier_epochs"]
     pub async fn earlier_epochs(
         &self,
         partition: &Arc<Partition>,
         epoch: LeaderEpoch,
     ) -> Result<Vec<(Option<LeaderEpoch>, Offset)>, OffsetRefusal> {
+        // An empty closed log need not be opened.
         if partition.at_rest().is_some_and(|(start, end)| start == end) {
             return Ok(Vec::new());
         }
@@ -80,30 +85,32 @@ impl Replicas {
         let partition = partition.clone();
         let search = move || {
             let log = partition.log()?;
-            let mut found = Vec::new();
+            let mut epoch_ends = Vec::new();
             let mut low = log.log_start();
             let end = log.log_end();
             while low < end && log.epoch_of(low) < Some(epoch) {
-                let earlier = log.epoch_of(low);
+                let earlier_epoch = log.epoch_of(low);
                 let mut high = end;
                 low = low.next();
+                // A binary search for the first offset of a later epoch.
                 while low < high {
                     let middle = low + (high - low) / 2;
-                    (low, high) = if log.epoch_of(middle) <= earlier {
+                    (low, high) = if log.epoch_of(middle) <= earlier_epoch {
                         (middle.next(), high)
                     } else {
                         (low, middle)
                     };
                 }
-                found.push((earlier, low));
+                epoch_ends.push((earlier_epoch, low));
             }
 
-            // Only an upper bound is known for the epochs in the bucket.
-            if found.is_empty() && epoch > LeaderEpoch::ZERO && partition.log_start() < low {
-                let last = partition.remote().and_then(|it| it.last_epoch);
-                found.push((Some(last.map_or(epoch, LeaderEpoch)), low));
+            // Only an upper bound is known for the epochs in tiered storage.
+            if epoch_ends.is_empty() && epoch > LeaderEpoch::ZERO && partition.log_start() < low {
+                let last_remote_epoch =
+                    partition.remote().and_then(|remote_log| remote_log.last_epoch);
+                epoch_ends.push((Some(last_remote_epoch.map_or(epoch, LeaderEpoch)), low));
             }
-            Ok(found)
+            Ok(epoch_ends)
         };
 
         self.cold_reads

@@ -14,14 +14,16 @@ use replication::Partition;
 use tokio::sync::Notify;
 
 use crate::error::{PartitionError, ReadRefusal};
-use crate::tiers;
 pub use crate::tiers::reads::{BUCKET_WAIT, downloaded};
+use crate::tiers::{self, reads::FirstBatch};
 pub use crate::visible::is_aborted;
 use crate::visible::{self, VisibleSlice};
 
 /// The isolation level of a Fetch that stands for [`Isolation::Stored`].
+#[deprecated = "RN:pub:5302634:STORED_LEVEL:STORED_ISOLATION_LEVEL"]
 pub const STORED_LEVEL: i8 = 87;
 /// The level of the feature `walser` from which a node knows [`STORED_LEVEL`].
+#[deprecated = "RN:pub:9766766:STORED_SINCE:STORED_ISOLATION_FEATURE_LEVEL"]
 pub const STORED_SINCE: i16 = 2;
 
 /// What a reader may see of transactions.
@@ -39,8 +41,9 @@ pub enum Isolation {
 }
 
 impl Isolation {
-    /// The reader sees records below this offset.
+    /// The offset below which a consumer with this isolation level may read: the high watermark or a last stable offset.
     #[must_use]
+    #[deprecated = "RN:pub:9096445:end:readable_end"]
     pub fn end(self, partition: &Partition) -> Offset {
         match self {
             Isolation::Uncommitted | Isolation::Stored => partition.high_watermark(),
@@ -49,17 +52,18 @@ impl Isolation {
         }
     }
 
-    /// Whether the reader must not get the records of this aborted transaction.
-    pub(crate) fn excludes(self, transaction: &AbortedTransaction) -> bool {
+    /// Whether a consumer with this isolation level must not get the records of this aborted transaction.
+    pub(crate) fn hides_aborted(self, transaction: &AbortedTransaction) -> bool {
         match self {
             Isolation::Uncommitted | Isolation::Stored => false,
+            // Reserved producer ids are those of the broker's own transactions.
             Isolation::ClientUncommitted => transaction.producer_id.is_reserved(),
             Isolation::Committed => true,
         }
     }
 
-    /// Whether damage in the log may have destroyed a marker that decides what the reader gets.
-    pub(crate) fn is_in_doubt(self, log: &Log) -> bool {
+    /// Whether damage in the log may have destroyed a transaction marker that decides what a consumer with this isolation level gets.
+    pub(crate) fn may_miss_markers(self, log: &Log) -> bool {
         match self {
             Isolation::Uncommitted | Isolation::Stored => false,
             Isolation::ClientUncommitted => {
@@ -72,6 +76,7 @@ impl Isolation {
 
 /// Batches of one partition, and the partition's current offsets.
 #[derive(Debug)]
+#[deprecated = "RN:pub:8589573:Fetched:FetchResult"]
 pub struct Fetched {
     /// The batches; may be empty.
     pub slice: Slice,
@@ -84,8 +89,9 @@ pub struct Fetched {
     /// The first offset of the partition.
     pub log_start: Offset,
     /// Whether the size limit left out batches that the reader may see.
+    #[deprecated = "RN:pub:4038238:is_cut:is_size_limited"]
     pub is_cut: bool,
-    /// The slice holds only a transaction marker, which stands in for delayed records.
+    /// The slice holds only a stand-in: a transaction marker that moves the consumer past delayed records.
     pub is_stand_in: bool,
     /// The available bytes, up to the reader's limit. Includes part of the next batch if that did not fit.
     pub bytes_available: usize,
@@ -96,21 +102,23 @@ pub struct Fetched {
 impl Fetched {
     /// A result without batches and with the partition's current offsets, whatever the partition has at `offset`.
     #[must_use]
+    #[deprecated = "RN:pub:3866004:none_of:empty_for"]
     pub fn none_of(partition: &Partition, offset: Offset) -> Fetched {
         let last_stable = partition.last_stable();
         Fetched {
             last_stable,
-            ..Fetched::nothing(offset, partition.high_watermark(), partition.log_start())
+            ..Fetched::empty(offset, partition.high_watermark(), partition.log_start())
         }
     }
 
-    /// Leaves out what clients with old versions of Fetch cannot read, such as kafka-go.
+    /// Removes the batches without records that clients with old versions of Fetch cannot read, such as kafka-go: runs of empty batches, and the stand-in, which is a marker that moves a consumer past hidden records.
+    #[deprecated = "RN:pub:1788119:suit_old_client:adapt_for_old_client"]
     pub fn suit_old_client(&mut self) {
         if !self.is_stand_in {
-            return visible::join_empty_batches(&mut self.slice);
+            return visible::collapse_empty_batches(&mut self.slice);
         }
 
-        // They would mistake the marker for a record. The leader remembers how far the hidden records go, and the next fetch goes on there.
+        // They would mistake the marker for a record. The leader remembers how far the hidden records go, and the next fetch continues there.
         self.slice.regions.clear();
         self.in_older_segment = false;
         if !self.is_cut {
@@ -118,8 +126,8 @@ impl Fetched {
         }
     }
 
-    /// No batches.
-    fn nothing(offset: Offset, high_watermark: Offset, log_start: Offset) -> Fetched {
+    /// A result without batches, for a partition without an open transaction.
+    fn empty(offset: Offset, high_watermark: Offset, log_start: Offset) -> Fetched {
         Fetched {
             slice: Slice::empty(offset),
             high_watermark,
@@ -134,9 +142,10 @@ impl Fetched {
     }
 }
 
-/// Reads from `offset` up to what the isolation allows. With `at_least_one`, returns the first batch even if it
-/// is larger than `bytes_max`. With [`Wait::Never`], fails with [`ReadRefusal::NotInMemory`] instead of
-/// waiting for the disk or opening the log. It never waits for the bucket; see [`downloaded`].
+/// Reads batches of a partition for a consumer, from `offset` up to what `isolation` allows. Leaves out delayed records that still wait.
+///
+/// With `at_least_one`, returns the first batch even if it is larger than `bytes_max`. With [`Wait::Never`], fails with [`PartitionReadError::NotInMemory`] instead of waiting for the disk or opening the log. It never waits for tiered storage; see [`read_with_download`].
+#[deprecated = "RN:pub:582975:read:read_partition"]
 pub fn read(
     downloads: &Cache,
     partition: &Arc<Partition>,
@@ -150,7 +159,7 @@ pub fn read(
         && offset == end
     {
         // Waiting at the end of an idle partition does not open its log.
-        return Ok(Fetched::nothing(offset, end, log_start));
+        return Ok(Fetched::empty(offset, end, log_start));
     }
 
     let log = match wait {
@@ -166,7 +175,7 @@ pub fn read(
         // These records are not acknowledged yet. A consumer may have read them before a restart: they
         // are acknowledged again in a moment.
         if offset > high_watermark && offset <= log.log_end() {
-            return Ok(Fetched::nothing(offset, high_watermark, log_start));
+            return Ok(Fetched::empty(offset, high_watermark, log_start));
         }
         return Err(ReadRefusal::OutOfRange {
             asked: offset,
@@ -175,7 +184,7 @@ pub fn read(
         });
     }
 
-    if isolation.is_in_doubt(&log) && partition.report_damage() {
+    if isolation.may_miss_markers(&log) && partition.report_damage() {
         return Err(ReadRefusal::Repairing);
     }
 
@@ -186,10 +195,10 @@ pub fn read(
         Isolation::Committed => last_stable,
     };
     if offset >= end {
-        return Ok(Fetched { last_stable, ..Fetched::nothing(offset, high_watermark, log_start) });
+        return Ok(Fetched { last_stable, ..Fetched::empty(offset, high_watermark, log_start) });
     }
 
-    let reading = Reading {
+    let reader = PartitionRead {
         downloads,
         partition,
         log: &log,
@@ -200,31 +209,33 @@ pub fn read(
         isolation,
         high_watermark,
     };
-    // Read after the high watermark: the setting is older than any hidden record below it.
-    let (VisibleSlice { slice, is_stand_in }, remote) =
+    // Check for delayed delivery after the high watermark is read: the setting is older than any hidden record below it.
+    let (VisibleSlice { slice, is_stand_in }, remote_object) =
         if partition.delays_delivery() && isolation != Isolation::Stored {
-            reading.visible(offset)?
+            reader.read_visible(offset)?
         } else {
-            let (slice, remote) = reading.stored(offset, bytes_max)?;
-            if reading.rolled_back(&slice, remote.as_deref())?.is_empty() {
-                (VisibleSlice::all_of(slice), remote)
+            let (slice, remote_object) = reader.read_raw(offset, bytes_max)?;
+            if reader.aborted_to_hide(&slice, remote_object.as_deref())?.is_empty() {
+                (VisibleSlice::all_of(slice), remote_object)
             } else {
-                reading.visible(offset)?
+                reader.read_visible(offset)?
             }
         };
 
     let aborted = match isolation {
         Isolation::Uncommitted | Isolation::ClientUncommitted | Isolation::Stored => Vec::new(),
-        Isolation::Committed => aborted_within(&log, remote.as_deref(), offset..slice.next, wait)?,
+        Isolation::Committed => {
+            aborted_transactions(&log, remote_object.as_deref(), offset..slice.next, wait)?
+        }
     };
 
-    let is_cut = slice.next < end;
-    let active = log.active_segment();
+    let is_size_limited = slice.next < end;
+    let active_segment_start = log.active_segment();
     Ok(Fetched {
-        is_cut,
+        is_cut: is_size_limited,
         is_stand_in,
-        bytes_available: slice.len().max(if is_cut { bytes_max } else { 0 }),
-        in_older_segment: offset < active && active < high_watermark,
+        bytes_available: slice.len().max(if is_size_limited { bytes_max } else { 0 }),
+        in_older_segment: offset < active_segment_start && active_segment_start < high_watermark,
         slice,
         high_watermark,
         last_stable,
@@ -233,8 +244,8 @@ pub fn read(
     })
 }
 
-/// The limits of one read.
-struct Reading<'a> {
+/// One read of a partition, with its limits.
+struct PartitionRead<'a> {
     downloads: &'a Cache,
     partition: &'a Arc<Partition>,
     log: &'a Log,
@@ -246,14 +257,14 @@ struct Reading<'a> {
     isolation: Isolation,
 }
 
-impl Reading<'_> {
-    /// Reads batches as they are stored. Also returns the object in the bucket, if they come from there.
-    fn stored(
+impl PartitionRead<'_> {
+    /// Reads batches as they are stored, from the local log or, below its start, from tiered storage. In that case, also returns the object that they come from.
+    fn read_raw(
         &self,
         from: Offset,
         bytes_max: usize,
     ) -> Result<(Slice, Option<Arc<Object>>), ReadRefusal> {
-        let Reading { downloads, partition, log, end, at_least_one, wait, .. } = *self;
+        let PartitionRead { downloads, partition, log, end, at_least_one, wait, .. } = *self;
         match log.try_read(from..end, (bytes_max, at_least_one), wait) {
             Ok(Some(slice)) => Ok((slice, None)),
             Ok(None) => Err(ReadRefusal::NotInMemory),
@@ -273,23 +284,33 @@ impl Reading<'_> {
                     return Err(ReadRefusal::NotInMemory);
                 }
 
-                let (slice, object) =
-                    tiers::reads::read(downloads, partition, from..end, bytes_max, at_least_one)?;
+                let first_batch =
+                    if at_least_one { FirstBatch::AnySize } else { FirstBatch::WithinLimit };
+                let (slice, object) = tiers::reads::read_remote(
+                    downloads,
+                    partition,
+                    from..end,
+                    bytes_max,
+                    first_batch,
+                )?;
                 Ok((slice, Some(object)))
             }
             Err(error) if partition.awaits_repair(&error) => Err(ReadRefusal::Repairing),
-            Err(error) => Err(refusal(&error)),
+            Err(error) => Err(to_read_error(&error)),
         }
     }
 
-    /// Reads batches without their hidden and rolled-back records.
-    fn visible(&self, from: Offset) -> Result<(VisibleSlice, Option<Arc<Object>>), ReadRefusal> {
+    /// Reads batches without the records that consumers must not see: delayed ones that still wait, and those of the broker's own aborted transactions. If all are hidden, the result is a stand-in, which is a marker that moves the consumer past them. Also returns the object in tiered storage, if the batches come from there.
+    fn read_visible(
+        &self,
+        from: Offset,
+    ) -> Result<(VisibleSlice, Option<Arc<Object>>), ReadRefusal> {
         // Removing records takes too long for a thread that serves connections.
         if self.wait == Wait::Never {
             return Err(ReadRefusal::NotInMemory);
         }
 
-        // Only for consumers, because their stand-in may be left out, so that they ask for the same offset again.
+        // The leader caches runs of hidden records, and skips them. It does so only for consumers, because an old client does not get the stand-in, and fetches the same offset again.
         let epoch = self.partition.leader_epoch();
         let is_consumer =
             matches!(self.isolation, Isolation::ClientUncommitted | Isolation::Committed);
@@ -301,47 +322,48 @@ impl Reading<'_> {
         };
 
         let bytes_max = self.bytes_max.min(visible::READ_BYTES_MAX);
-        let (slice, remote) = self.stored(start, bytes_max)?;
-        let rolled_back = |slice: &Slice| self.rolled_back(slice, remote.as_deref());
-        let read_on = |at| {
-            remote
+        let (slice, remote_object) = self.read_raw(start, bytes_max)?;
+        let find_aborted = |slice: &Slice| self.aborted_to_hide(slice, remote_object.as_deref());
+        let read_next = |offset| {
+            remote_object
                 .is_none()
-                .then(|| self.log.read(at, self.end, bytes_max, self.at_least_one).ok())
+                .then(|| self.log.read(offset, self.end, bytes_max, self.at_least_one).ok())
                 .flatten()
         };
-        let found = visible::only(slice, start, rolled_back, read_on)?;
-        if found.is_stand_in && is_consumer {
+        let visible_slice = visible::remove_hidden_records(slice, start, find_aborted, read_next)?;
+        if visible_slice.is_stand_in && is_consumer {
             self.partition
-                .with_spans(epoch, |spans| spans.insert_hidden_run(from..found.slice.next));
+                .with_spans(epoch, |spans| spans.insert_hidden_run(from..visible_slice.slice.next));
         }
-        Ok((found, remote))
+        Ok((visible_slice, remote_object))
     }
 
-    /// The broker's own aborted transactions in a slice, if the reader would not leave them out itself. Sorted for [`is_aborted`].
-    fn rolled_back(
+    /// The broker's own aborted transactions in a slice, for a `read_uncommitted` client, which would not leave them out itself. Empty at any other isolation level. Sorted for [`is_aborted`].
+    fn aborted_to_hide(
         &self,
         slice: &Slice,
-        remote: Option<&Object>,
+        remote_object: Option<&Object>,
     ) -> Result<Vec<AbortedTransaction>, ReadRefusal> {
         if self.isolation != Isolation::ClientUncommitted {
             return Ok(Vec::new());
         }
 
-        let mut aborted = aborted_within(self.log, remote, slice.start..slice.next, self.wait)?;
-        aborted.retain(|transaction| self.isolation.excludes(transaction));
-        aborted.sort_unstable_by_key(|it| (it.producer_id, it.last));
+        let mut aborted =
+            aborted_transactions(self.log, remote_object, slice.start..slice.next, self.wait)?;
+        aborted.retain(|transaction| self.isolation.hides_aborted(transaction));
+        aborted.sort_unstable_by_key(|transaction| (transaction.producer_id, transaction.last));
         Ok(aborted)
     }
 }
 
-/// The aborted transactions among `offsets`: from the object in the bucket that has these records, or else from the log.
-fn aborted_within(
+/// The aborted transactions among `offsets`: from the object in tiered storage that has these records, or else from the log.
+fn aborted_transactions(
     log: &Log,
-    remote: Option<&Object>,
+    remote_object: Option<&Object>,
     offsets: Range<Offset>,
     wait: Wait,
 ) -> Result<Vec<AbortedTransaction>, ReadRefusal> {
-    if let Some(object) = remote {
+    if let Some(object) = remote_object {
         return Ok(object.aborted(offsets.start, offsets.end));
     }
 
@@ -354,7 +376,7 @@ fn aborted_within(
         .ok_or(ReadRefusal::NotInMemory)
 }
 
-pub(crate) fn refusal(error: &ReadError) -> ReadRefusal {
+pub(crate) fn to_read_error(error: &ReadError) -> ReadRefusal {
     if error.is_damage() {
         ReadRefusal::Damaged(error.to_string())
     } else {
@@ -362,27 +384,31 @@ pub(crate) fn refusal(error: &ReadError) -> ReadRefusal {
     }
 }
 
-/// Checks the leader epoch that a client knows (KIP-320), if it sent one.
+/// Checks the current leader epoch that a client has sent (KIP-320), if any, against the partition's.
+#[deprecated = "RN:pub:7268260:check_epoch:check_leader_epoch"]
 pub fn check_epoch(
     partition: &Partition,
-    known: Option<LeaderEpoch>,
+    client_epoch: Option<LeaderEpoch>,
 ) -> Result<(), PartitionError> {
-    let ours = partition.leader_epoch();
-    match known {
-        Some(known) if known < ours => Err(PartitionError::FencedEpoch),
-        Some(known) if known > ours => Err(PartitionError::UnknownEpoch),
+    let leader_epoch = partition.leader_epoch();
+    match client_epoch {
+        Some(client_epoch) if client_epoch < leader_epoch => Err(PartitionError::FencedEpoch),
+        Some(client_epoch) if client_epoch > leader_epoch => Err(PartitionError::UnknownEpoch),
         Some(_) | None => Ok(()),
     }
 }
 
-/// Waits until the high watermark of one of the partitions has passed its offset.
+/// Waits until one of the partitions has a committed record at the offset that is paired with it. This is the long poll of a fetch.
+#[deprecated = "RN:pub:9873735:wait_for_more:wait_for_records"]
 pub async fn wait_for_more(partitions: &[(Arc<Partition>, Offset)]) {
     let long_poll = Arc::new(LongPollWaker::default());
     let waker = Waker::from(long_poll.clone());
-    let mut tickets = Vec::with_capacity(partitions.len());
-    for (partition, beyond) in partitions {
-        match partition.waiters().wait(beyond.next(), &waker) {
-            Some(ticket) => tickets.push(ticket),
+    // Dropping these deregisters the waker.
+    let mut registrations = Vec::with_capacity(partitions.len());
+    for (partition, next_offset) in partitions {
+        match partition.waiters().wait(next_offset.next(), &waker) {
+            Some(registration) => registrations.push(registration),
+            // The record is there already.
             None => return,
         }
     }
@@ -400,7 +426,8 @@ impl Wake for LongPollWaker {
     }
 }
 
-/// Reads a region into memory.
+/// Reads a byte range of a log into memory. With [`Wait::Never`], fails with `NotInMemory` unless the page cache has it.
+#[deprecated = "RN:pub:1038297:load:load_region"]
 pub fn load(region: &Region, wait: Wait) -> Result<Bytes, ReadRefusal> {
     let loaded = match wait {
         Wait::ForDisk => region.load().map(Some),

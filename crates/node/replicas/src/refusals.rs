@@ -9,87 +9,95 @@ use activity::drops::DropDetails;
 use env::clock::Deadline;
 use parking_lot::Mutex;
 
-/// The most distinct refusals that each protocol logs in one period.
-const LINES_MAX: usize = 16;
-const PERIOD: Duration = Duration::from_secs(10);
+/// The most distinct lines that each protocol logs in one period.
+const LOG_LINES_PER_PERIOD_MAX: usize = 16;
+const LOG_PERIOD: Duration = Duration::from_secs(10);
 
 /// A client id is truncated to this length in the log.
 const CLIENT_ID_BYTES_MAX: usize = 256;
 
 /// The reason under which [`activity::drops`] keeps the requests of Kafka clients that are too old.
+#[deprecated = "RN:pub:131865:OUTDATED:OUTDATED_CLIENT_REASON"]
 pub const OUTDATED: &str = "outdated";
 /// What the log and health advise for such a client.
+#[deprecated = "RN:pub:8834678:OUTDATED_CURE:OUTDATED_CLIENT_ADVICE"]
 pub const OUTDATED_CURE: &str = "Upgrade the client, or set its protocol version to Kafka 2.1.0 or later: \
     kafka_version in Telegraf's consumer, Config.Version in Sarama.";
 
-static BY_PROTOCOL: Mutex<BTreeMap<&str, Refusals>> = Mutex::new(BTreeMap::new());
-static OUTDATED_LINES: Mutex<LogLimiter> =
-    Mutex::new(LogLimiter { logged: Vec::new(), period: None });
+static LIMIT_HITS_BY_PROTOCOL: Mutex<BTreeMap<&str, LimitHits>> = Mutex::new(BTreeMap::new());
+static OUTDATED_CLIENT_LOG_LIMITER: Mutex<LogLimiter> =
+    Mutex::new(LogLimiter { logged: Vec::new(), period_end: None });
 
 #[derive(Default)]
-struct Refusals {
+struct LimitHits {
     count: u64,
-    lines: LogLimiter,
+    log_limiter: LogLimiter,
 }
 
 /// What was logged in the current period.
 #[derive(Default)]
 struct LogLimiter {
     logged: Vec<String>,
-    period: Option<Deadline>,
+    period_end: Option<Deadline>,
 }
 
 impl LogLimiter {
-    /// Whether to log a line about `subject` now. If so, it counts as logged.
-    fn admit(&mut self, subject: &str) -> bool {
-        if self.period.is_none_or(Deadline::has_passed) {
+    /// Rate-limits log lines: returns true if `subject` was not logged in the current period, and that has had few lines. The subject then counts as logged.
+    fn should_log(&mut self, subject: &str) -> bool {
+        if self.period_end.is_none_or(Deadline::has_passed) {
             self.logged.clear();
-            self.period = Some(Deadline::after(PERIOD));
+            self.period_end = Some(Deadline::after(LOG_PERIOD));
         }
 
-        let is_due = self.logged.len() < LINES_MAX && self.logged.iter().all(|it| it != subject);
-        if is_due {
+        let is_allowed = self.logged.len() < LOG_LINES_PER_PERIOD_MAX
+            && self.logged.iter().all(|logged| logged != subject);
+        if is_allowed {
             self.logged.push(subject.to_owned());
         }
-        is_due
+        is_allowed
     }
 }
 
 /// Counts that a client has hit a limit, and logs it unless that was done recently. `limit` is the text that names the limit.
 #[cold]
+#[deprecated = "RN:pub:8811961:note:record_limit_hit"]
 pub fn note(protocol: &'static str, limit: &dyn Display) {
     let limit = limit.to_string();
     activity::drops::note(protocol, "limit", 1, DropDetails::detail(&limit));
-    let mut all = BY_PROTOCOL.lock();
-    let Refusals { count, lines } = all.entry(protocol).or_default();
+    let mut hits_by_protocol = LIMIT_HITS_BY_PROTOCOL.lock();
+    let LimitHits { count, log_limiter } = hits_by_protocol.entry(protocol).or_default();
     *count += 1;
-    if lines.admit(&limit) {
-        drop(all);
+    if log_limiter.should_log(&limit) {
+        // Do not hold the lock while logging.
+        drop(hits_by_protocol);
         tracing::warn!(protocol, limit, "a client has met a limit");
     }
 }
 
-/// Counts a refusal without logging it, for a caller that writes its own log line.
+/// Counts that a client has hit a limit, for a caller that writes its own log line.
+#[deprecated = "RN:pub:8230599:count:count_limit_hit"]
 pub fn count(protocol: &'static str, limit: &str) {
     activity::drops::note(protocol, "limit", 1, DropDetails::detail(limit));
-    BY_PROTOCOL.lock().entry(protocol).or_default().count += 1;
+    LIMIT_HITS_BY_PROTOCOL.lock().entry(protocol).or_default().count += 1;
 }
 
-/// Notes a Kafka request whose version is no longer served. `what` names the request and its version.
+/// Counts a Kafka request whose version is no longer served, and logs it unless that was done recently. `request` names the API and its version.
 #[cold]
-pub fn note_outdated(peer: SocketAddr, client_id: &str, what: &str) {
-    activity::drops::note("kafka", OUTDATED, 1, DropDetails::detail(what));
+#[deprecated = "RN:pub:5026040:note_outdated:record_outdated_client"]
+pub fn note_outdated(peer: SocketAddr, client_id: &str, request: &str) {
+    activity::drops::note("kafka", OUTDATED, 1, DropDetails::detail(request));
 
     let client_id = &client_id[..client_id.floor_char_boundary(CLIENT_ID_BYTES_MAX)];
     // Such a client connects again and again, each time from another port.
-    let subject = format!("{} {client_id} {what}", peer.ip());
-    if OUTDATED_LINES.lock().admit(&subject) {
-        tracing::warn!(%peer, client_id, what, fix = OUTDATED_CURE, "connection closed: the client is too old");
+    let subject = format!("{} {client_id} {request}", peer.ip());
+    if OUTDATED_CLIENT_LOG_LIMITER.lock().should_log(&subject) {
+        tracing::warn!(%peer, client_id, what = request, fix = OUTDATED_CURE, "connection closed: the client is too old");
     }
 }
 
-/// The count of each protocol that has any.
+/// How often clients have hit a limit, for each protocol in which that has happened.
 #[must_use]
+#[deprecated = "RN:pub:3737461:totals:limit_hit_counts"]
 pub fn totals() -> Vec<(&'static str, u64)> {
-    BY_PROTOCOL.lock().iter().map(|(protocol, it)| (*protocol, it.count)).collect()
+    LIMIT_HITS_BY_PROTOCOL.lock().iter().map(|(protocol, hits)| (*protocol, hits.count)).collect()
 }

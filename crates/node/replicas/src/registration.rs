@@ -18,10 +18,10 @@ use crate::start_error::StartError;
 use config::BrokerConfig;
 
 /// How long a starting node waits before it tries again.
-const TRY_AGAIN_AFTER: Duration = Duration::from_millis(200);
+const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 
 /// How long a node whose data directory was replaced waits for the controller to fence its previous process.
-const FENCED_WITHIN: Duration = Duration::from_secs(5);
+const PREVIOUS_PROCESS_FENCE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The result of a node's registration with the controller.
 pub struct NodeRegistration {
@@ -30,6 +30,7 @@ pub struct NodeRegistration {
     /// The broker epoch.
     pub epoch: i64,
     /// Whether the data directory is new, or is or may be an old copy.
+    #[deprecated = "RN:pub:4667953:is_doubted:may_be_stale"]
     pub is_doubted: bool,
     /// Whether no disk is known to be old, replaced or gone.
     pub is_intact: bool,
@@ -37,109 +38,118 @@ pub struct NodeRegistration {
     pub is_alone: bool,
 }
 
-/// Opens the log directories, and registers this process with them. Waits for the other nodes as long as there is no
-/// majority.
+/// Opens the log directories, and registers this process with the controller. First reports what the node may have lost since its last run, so that none of its replicas is elected for records that it lacks. Waits for the other nodes as long as there is no majority.
+#[deprecated = "RN:pub:1612834:register:register_broker"]
 pub async fn register(
     env: &Env,
     quorum: &Quorum,
     config: &BrokerConfig,
-    claimed: ClaimedLogDirs,
+    claimed_dirs: ClaimedLogDirs,
     endpoints: Vec<Endpoint>,
 ) -> Result<NodeRegistration, StartError> {
     let node = NodeId(config.node_id);
     let image = quorum.image();
     let is_alone = quorum.is_alone();
+    // With relaxed durability, records are acknowledged before they are synced, so a crash can lose them.
     let is_relaxed = config.topic_defaults.log.durability == Durability::Relaxed;
     let loss = quorum.loss(is_relaxed);
-    let is_lost = loss == Some(Loss::Everything);
-    let is_unsure = loss == Some(Loss::Unsure);
-    let (log_dirs, mut directories) = claimed.open(env, &image, node, is_lost)?;
+    let has_lost_everything = loss == Some(Loss::Everything);
+    let may_be_old_copy = loss == Some(Loss::Unsure);
+    let (log_dirs, mut directories) = claimed_dirs.open(env, &image, node, loss.as_ref())?;
 
-    let mut runs = quorum.directory_runs();
+    let mut last_epochs = quorum.directory_runs();
     let has_crashed = log_dirs.dirs().any(|dir| !dir.was_clean());
-    let behind = log_dirs.behind(&runs);
-    let is_doubted = is_lost || is_unsure || !behind.is_empty();
+    let stale_dirs = log_dirs.find_stale_dirs(&last_epochs);
+    let may_be_stale = has_lost_everything || may_be_old_copy || !stale_dirs.is_empty();
 
     if !is_alone {
-        let behind = (!behind.is_empty()).then_some(Loss::Directories(behind));
+        let stale_dirs = (!stale_dirs.is_empty()).then_some(Loss::Directories(stale_dirs));
         for loss in
-            loss.or(has_crashed.then_some(Loss::Crash { is_relaxed })).into_iter().chain(behind)
+            loss.or(has_crashed.then_some(Loss::Crash { is_relaxed })).into_iter().chain(stale_dirs)
         {
-            submit(quorum, node, |previous| Operation::ReportLoss {
+            submit_with_previous_epoch(quorum, node, |previous_epoch| Operation::ReportLoss {
                 node,
-                previous,
+                previous: previous_epoch,
                 loss: loss.clone(),
             })
             .await?;
         }
-    } else if is_lost {
+    } else if has_lost_everything {
         // The only node has nobody to catch up from, so its replicas begin again.
         directories.replaced = directories.all.iter().map(|directory| directory.id).collect();
     } else if has_crashed && image.has_relaxed_topic(node, is_relaxed) {
         // A node that is alone has no election to decide. It still reports the crash, because its consumers may be ahead of its relaxed
         // logs.
         let loss = Loss::Crash { is_relaxed };
-        submit(quorum, node, |previous| Operation::ReportLoss {
+        submit_with_previous_epoch(quorum, node, |previous_epoch| Operation::ReportLoss {
             node,
-            previous,
+            previous: previous_epoch,
             loss: loss.clone(),
         })
         .await?;
     }
 
     let incarnation = Uuid::from_bytes(env.random.id());
-    let registration = |previous| Operation::RegisterBroker {
+    let registration = |previous_epoch| Operation::RegisterBroker {
         node,
-        previous,
+        previous: previous_epoch,
         incarnation,
         endpoints: endpoints.clone(),
         rack: config.broker_rack.clone(),
         directories: directories.all.clone(),
         replaced: directories.replaced.clone(),
+        // A node of a cluster stays fenced until it has caught up.
         fenced: !is_alone,
     };
 
-    let fence_deadline =
-        env::clock::Deadline::after(if is_lost { FENCED_WITHIN } else { Duration::ZERO });
+    // With a new data directory, the previous process can still count as alive. Retry until the controller has fenced it.
+    let fence_deadline = env::clock::Deadline::after(if has_lost_everything {
+        PREVIOUS_PROCESS_FENCE_TIMEOUT
+    } else {
+        Duration::ZERO
+    });
     let epoch = loop {
-        match submit(quorum, node, registration).await? {
+        match submit_with_previous_epoch(quorum, node, registration).await? {
             Outcome::BrokerRegistered(Ok(epoch)) => break epoch,
             Outcome::BrokerRegistered(Err(Refusal::DuplicateBroker { .. }))
                 if !fence_deadline.has_passed() =>
             {
-                env::clock::sleep(TRY_AGAIN_AFTER).await;
+                env::clock::sleep(RETRY_BACKOFF).await;
             }
-            Outcome::BrokerRegistered(Err(refusal)) => {
-                return Err(StartError::Registration(refusal.to_string()));
+            Outcome::BrokerRegistered(Err(rejection)) => {
+                return Err(StartError::Registration(rejection.to_string()));
             }
             other => return Err(StartError::Registration(format!("{other:?}"))),
         }
     };
 
+    // Only now does the data directory forget its loss, so that a crash before this reports it again.
     quorum.confirm_folder().await?;
-    announce(quorum, config).await;
+    // A failure is ignored here, because a background task repeats the announcement.
+    announce_settings(quorum, config).await;
     if !is_alone {
-        runs.retain(|id, _| directories.all.iter().any(|directory| directory.id == *id));
-        runs.extend(log_dirs.begin_run(epoch));
-        if let Err(error) = quorum.save_directory_runs(runs).await {
+        last_epochs.retain(|id, _| directories.all.iter().any(|directory| directory.id == *id));
+        last_epochs.extend(log_dirs.save_broker_epoch(epoch));
+        if let Err(error) = quorum.save_directory_runs(last_epochs).await {
             tracing::warn!(%error, "cannot record the use of the log directories, so an old copy of one may go unnoticed");
         }
     }
 
     let is_unchanged = |id: Uuid| {
-        directories.all.iter().any(|it| it.id == id) && !directories.replaced.contains(&id)
+        directories.all.iter().any(|directory| directory.id == id)
+            && !directories.replaced.contains(&id)
     };
-    let is_intact = !is_doubted && image.directories(node).iter().all(|it| is_unchanged(it.id));
-    Ok(NodeRegistration { log_dirs, epoch, is_doubted, is_intact, is_alone })
+    let is_intact =
+        !may_be_stale && image.directories(node).iter().all(|directory| is_unchanged(directory.id));
+    Ok(NodeRegistration { log_dirs, epoch, is_doubted: may_be_stale, is_intact, is_alone })
 }
 
-/// Tells the controller with which shared settings this node has started, and that it requires authentication. Returns false if that
-/// has to be tried again.
-async fn announce(quorum: &Quorum, config: &BrokerConfig) -> bool {
+/// Tells the controller this node's values of the settings that must be equal on all nodes. Also marks the cluster as secured if this node requires authentication. Returns false if that has to be tried again.
+async fn announce_settings(quorum: &Quorum, config: &BrokerConfig) -> bool {
     let image = quorum.image();
-    if lacks_mark(&image, config) {
-        let marking = Operation::ChangePolicy(vec![access::Change::MarkSecured]);
-        if quorum.submit(marking).await.is_err() {
+    if needs_secured_flag(&image, config) {
+        let mark_secured = Operation::ChangePolicy(vec![access::Change::MarkSecured]);
+        if quorum.submit(mark_secured).await.is_err() {
             return false;
         }
     }
@@ -151,17 +161,18 @@ async fn announce(quorum: &Quorum, config: &BrokerConfig) -> bool {
 }
 
 /// Whether this node requires authentication, and the metadata does not mark the cluster as secured yet.
-fn lacks_mark(image: &metadata::Image, config: &BrokerConfig) -> bool {
+fn needs_secured_flag(image: &metadata::Image, config: &BrokerConfig) -> bool {
     config.security.has_login() && !image.policy().is_secured()
 }
 
-/// Repeats the announcement of the node's settings. Ends once the cluster has agreed on its first values.
+/// Repeats telling the controller this node's values of the settings that must be equal on all nodes, after each metadata change. Ends once the cluster has a value for each of them, and knows this node's.
+#[deprecated = "RN:pub:2475935:announce_until_agreed:announce_settings_until_agreed"]
 pub async fn announce_until_agreed(node: Arc<Node>) {
     let mut applied = node.applied.subscribe();
     loop {
         applied.mark_unchanged();
-        if !announce(&node.quorum, &node.config_at_start).await {
-            env::clock::sleep(TRY_AGAIN_AFTER).await;
+        if !announce_settings(&node.quorum, &node.config_at_start).await {
+            env::clock::sleep(RETRY_BACKOFF).await;
             continue;
         }
 
@@ -169,7 +180,7 @@ pub async fn announce_until_agreed(node: Arc<Node>) {
         let values = node.config_at_start.shared_values();
         let has_agreed =
             metadata::SHARED_SETTINGS.iter().all(|(key, _)| image.shared_setting(key).is_some())
-                && !lacks_mark(&image, &node.config_at_start);
+                && !needs_secured_flag(&image, &node.config_at_start);
 
         // The sender lives as long as `node`.
         if (has_agreed && !image.needs_announcement(node.id, &values))
@@ -180,15 +191,15 @@ pub async fn announce_until_agreed(node: Arc<Node>) {
     }
 }
 
-/// Submits an operation that names the node's previous broker epoch, and retries until the quorum's leader has decided it.
-async fn submit(
+/// Submits an operation that names the node's previous broker epoch, and retries until the quorum's leader has decided it. `operation` builds it from that epoch, which is `None` for a node that has never registered.
+async fn submit_with_previous_epoch(
     quorum: &Quorum,
     node: NodeId,
     operation: impl Fn(Option<i64>) -> Operation,
 ) -> Result<Outcome, QuorumError> {
     loop {
-        let previous = quorum.image().broker(node).map(|before| before.epoch);
-        match quorum.submit(operation(previous)).await {
+        let previous_epoch = quorum.image().broker(node).map(|broker| broker.epoch);
+        match quorum.submit(operation(previous_epoch)).await {
             // Retry if there is no leader, or the epoch is stale: an earlier attempt was carried out, or the node was removed
             // meanwhile.
             Ok(
@@ -198,8 +209,8 @@ async fn submit(
                 | Outcome::Noted(Err(Refusal::StaleBrokerEpoch { .. })),
             )
             | Err(QuorumError::NoLeader { .. } | QuorumError::Unconfirmed { .. }) => {}
-            decided => return decided,
+            result => return result,
         }
-        env::clock::sleep(TRY_AGAIN_AFTER).await;
+        env::clock::sleep(RETRY_BACKOFF).await;
     }
 }

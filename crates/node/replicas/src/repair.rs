@@ -2,7 +2,7 @@
 //!
 //! 1. The segments in which reads met damage are examined.
 //! 2. Each damaged range is overwritten with the batches of any replica that has them intact.
-//! 3. Where that is impossible, the replica is copied anew. Its files go only after an in-sync replica has checked all of
+//! 3. Where that is impossible, the replica is copied from scratch. Its files go only after an in-sync replica has checked all of
 //!    its own. If that is the only one in sync, they stay on the disk until the new copy is complete.
 //!
 //! A replica that step 2 has not repaired resigns as leader. Readers wait meanwhile. They get an error, or skip the range, only once
@@ -20,56 +20,56 @@ use replication::Partition;
 use tokio::sync::{Notify, Semaphore};
 
 use crate::replicas::Replicas;
-use crate::requests::CHECKED_WITHIN;
-use crate::requests::{CheckReplica, ReadBatches, unreadable};
+use crate::requests::REPLICA_CHECK_TIMEOUT;
+use crate::requests::{CheckReplica, ReadBatches, damaged_ranges};
 
 /// How long another node may take to read a megabyte.
-const READ_WITHIN: Duration = Duration::from_secs(5);
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The pause after the first failed attempt. It doubles up to `PAUSE_MAX`.
-const PAUSE_MIN: Duration = Duration::from_millis(250);
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// The pause after the first failed attempt. It doubles up to `RETRY_BACKOFF_MAX`.
+const RETRY_BACKOFF_MIN: Duration = Duration::from_millis(250);
+const RETRY_BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// The replicas that are repaired at a time.
-const AT_ONCE: usize = 4;
+const CONCURRENT_REPAIRS_MAX: usize = 4;
 
 /// How an attempt has ended, from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Outcome {
-    Whole,
+enum AttemptOutcome {
+    Repaired,
     /// Only a new copy can help.
-    NeedsCopy,
-    /// A replica that might help has not answered, or the controller has refused for now.
-    Later,
+    NeedsFullCopy,
+    /// A replica that might help has not responded, or the controller has rejected the request for now.
+    RetryLater,
     /// No other replica has the records.
-    Hopeless,
+    Unrecoverable,
 }
 
-/// Repairs the replicas of this node that report damage. Runs until the task is aborted.
+/// Starts a repair task for each replica of this node that reports damaged records, at most one per replica. A further report makes that task retry at once. Runs until the task is aborted.
 pub async fn run(replicas: Arc<Replicas>) {
     let mut tasks = JoinSet::supervised(&replicas.node.env.supervisor);
-    let mut busy = BTreeMap::<_, Arc<Notify>>::new();
-    let permits = Arc::new(Semaphore::new(AT_ONCE));
+    let mut repairs_in_progress = BTreeMap::<_, Arc<Notify>>::new();
+    let permits = Arc::new(Semaphore::new(CONCURRENT_REPAIRS_MAX));
     loop {
         tokio::select! {
             damaged = replicas.replicator.context.damaged() => for replica in damaged {
                 let id = replica.id().clone();
-                busy.entry(id.clone()).and_modify(|again| again.notify_one()).or_insert_with(|| {
-                    let repairer = Repairer { replicas: replicas.clone(), replica, again: Arc::default() };
-                    let again = repairer.again.clone();
+                repairs_in_progress.entry(id.clone()).and_modify(|retry_now| retry_now.notify_one()).or_insert_with(|| {
+                    let repairer = ReplicaRepair { replicas: replicas.clone(), replica, retry_now: Arc::default() };
+                    let retry_now = repairer.retry_now.clone();
                     let permits = permits.clone();
                     tasks.spawn(async move { Box::pin(repairer.run(&permits)).await; id });
-                    again
+                    retry_now
                 });
             },
-            Some(Ok(id)) = tasks.join_next() => drop(busy.remove(&id)),
+            Some(Ok(id)) = tasks.join_next() => drop(repairs_in_progress.remove(&id)),
         }
-        replicas.mended.damaged.store(busy.len() as u64, Ordering::Relaxed);
+        replicas.mended.under_repair.store(repairs_in_progress.len() as u64, Ordering::Relaxed);
     }
 }
 
 impl Replicas {
-    /// Why replicas cannot be opened, each with the number of its partition's replicas.
+    /// The errors of the replicas whose logs cannot be opened, each with the replication factor of its partition.
     #[must_use]
     pub fn open_failures(&self) -> Vec<(usize, LogError)> {
         let topics = self.topics.topics();
@@ -85,49 +85,52 @@ impl Replicas {
         self.mended.repaired.load(Ordering::Relaxed)
     }
 
-    /// Whether a log is damaged. Remembers that for the time when it is closed.
-    pub(crate) fn note_damage(&self, replica: &Partition, log: &Log) -> bool {
+    /// Returns whether a log has damaged records. For a partition's only replica, also remembers that for the time when the log is closed.
+    pub(crate) fn record_damage_state(&self, replica: &Partition, log: &Log) -> bool {
         let key = (replica.id().topic_id, replica.id().index);
-        let is_damaged = unreadable(log).next().is_some();
-        let mut lost = self.mended.lost.lock();
+        let is_damaged = damaged_ranges(log).next().is_some();
+        let mut damaged_sole_replicas = self.mended.damaged_sole_replicas.lock();
         if is_damaged && replica.replica_count() == 1 {
-            lost.insert(key);
+            damaged_sole_replicas.insert(key);
         } else {
-            lost.remove(&key);
+            damaged_sole_replicas.remove(&key);
         }
         is_damaged
     }
 
-    /// The number of replicas that are damaged now.
+    /// The number of this node's replicas that are damaged now: those under repair, and those that are the only replica of their partition.
     #[must_use]
     pub fn damaged_count(&self) -> u64 {
         let topics = self.topics.topics();
-        let single =
-            topics.iter().flat_map(|it| it.partitions()).filter(|it| it.replica_count() == 1);
-        let damaged = single.filter(|replica| match replica.open_log() {
-            Some(log) => self.note_damage(replica, &log),
+        let sole_replicas = topics
+            .iter()
+            .flat_map(|topic| topic.partitions())
+            .filter(|replica| replica.replica_count() == 1);
+        let damaged_sole_replicas = sole_replicas.filter(|replica| match replica.open_log() {
+            Some(log) => self.record_damage_state(replica, &log),
             None => {
                 let key = (replica.id().topic_id, replica.id().index);
-                self.mended.lost.lock().contains(&key) || replica.open_failure().is_some()
+                self.mended.damaged_sole_replicas.lock().contains(&key)
+                    || replica.open_failure().is_some()
             }
         });
-        self.mended.damaged.load(Ordering::Relaxed) + damaged.count() as u64
+        self.mended.under_repair.load(Ordering::Relaxed) + damaged_sole_replicas.count() as u64
     }
 }
 
 /// The repair of one replica.
-struct Repairer {
+struct ReplicaRepair {
     replicas: Arc<Replicas>,
     replica: Arc<Partition>,
     /// Notified when a reader has met damage again, which ends the pause between two attempts.
-    again: Arc<Notify>,
+    retry_now: Arc<Notify>,
 }
 
-impl Repairer {
-    /// Tries to repair the replica, with growing pauses, until it is whole or retired.
+impl ReplicaRepair {
+    /// Tries to repair a damaged replica from the others, with growing pauses, until it is intact or out of service. Each attempt overwrites the damaged ranges, and falls back to a copy from scratch. `permits` limits how many replicas are repaired at a time.
     async fn run(self, permits: &Semaphore) {
-        let mut pause = PAUSE_MIN;
-        let mut copy_at = Duration::ZERO;
+        let mut backoff = RETRY_BACKOFF_MIN;
+        let mut next_full_copy_at = Duration::ZERO;
         let unrepaired = &self.replicas.mended.unrepaired;
         let key = (self.replica.id().topic_id, self.replica.id().index);
         let clock = &self.replicas.node.env.clock;
@@ -135,34 +138,39 @@ impl Repairer {
 
         while !self.replica.is_retired() {
             // Damage that is found during this attempt gets another.
-            let tried = self.replica.damage_digest();
+            let attempted_damage = self.replica.damage_digest();
             let mut outcome = {
                 let _permit = permits.acquire().await;
-                self.overwrite_all().await
+                self.repair_damaged_ranges().await
             };
-            if outcome != Outcome::Whole {
+            // The controller learns of these replicas, and moves their leadership away.
+            if outcome != AttemptOutcome::Repaired {
                 unrepaired.lock().insert(key);
             }
 
-            // An attempt at a copy makes another node read its whole replica.
-            if outcome == Outcome::NeedsCopy && clock.monotonic() >= copy_at {
-                outcome = self.copy_anew().await;
-                copy_at = clock.monotonic() + pause * 4;
+            // An attempt at a copy from scratch makes another node read its whole replica, so it is made less often.
+            if outcome == AttemptOutcome::NeedsFullCopy && clock.monotonic() >= next_full_copy_at {
+                outcome = self.request_full_copy().await;
+                next_full_copy_at = clock.monotonic() + backoff * 4;
             }
 
-            if outcome == Outcome::Whole {
+            if outcome == AttemptOutcome::Repaired {
                 break;
             }
-            if outcome == Outcome::Hopeless && pause == PAUSE_MIN {
+            // Logged only after the first attempt.
+            if outcome == AttemptOutcome::Unrecoverable && backoff == RETRY_BACKOFF_MIN {
                 tracing::error!(topic = %id.topic, partition = id.index, "no other replica has the damaged records intact");
             }
-            if outcome != Outcome::NeedsCopy {
-                self.replica.set_beyond_repair((outcome == Outcome::Hopeless).then_some(tried));
+            // Consumers stop waiting for a repair of damage that is marked as beyond repair.
+            if outcome != AttemptOutcome::NeedsFullCopy {
+                self.replica.set_beyond_repair(
+                    (outcome == AttemptOutcome::Unrecoverable).then_some(attempted_damage),
+                );
             }
 
-            env::clock::sleep(PAUSE_MIN).await;
-            env::clock::timeout(pause - PAUSE_MIN, self.again.notified()).await;
-            pause = env::doubled(pause, PAUSE_MAX, 1);
+            env::clock::sleep(RETRY_BACKOFF_MIN).await;
+            env::clock::timeout(backoff - RETRY_BACKOFF_MIN, self.retry_now.notified()).await;
+            backoff = env::doubled(backoff, RETRY_BACKOFF_MAX, 1);
         }
 
         self.replica.set_beyond_repair(None);
@@ -170,26 +178,26 @@ impl Repairer {
         self.replica.set_lost(Vec::new());
     }
 
-    fn image(&self) -> Option<PartitionImage> {
+    fn partition_image(&self) -> Option<PartitionImage> {
         let id = self.replica.id();
         self.replicas.node.image().topic_by_id(id.topic_id)?.partition(id.index).cloned()
     }
 
-    /// The other replicas, those in sync first.
-    fn others(&self) -> Vec<NodeId> {
-        let Some(image) = self.image() else { return Vec::new() };
+    /// The other registered nodes with a replica of this partition, those in sync first.
+    fn other_replicas(&self) -> Vec<NodeId> {
+        let Some(image) = self.partition_image() else { return Vec::new() };
         let is_other = |node: &NodeId| {
             *node != self.replicas.node.id && self.replicas.node.image().broker(*node).is_some()
         };
-        let mut others = Vec::from_iter(image.replicas.iter().copied().filter(is_other));
-        others.sort_by_key(|node| !image.isr.contains(node));
-        others
+        let mut nodes = Vec::from_iter(image.replicas.iter().copied().filter(is_other));
+        nodes.sort_by_key(|node| if image.isr.contains(node) { 0 } else { 1 });
+        nodes
     }
 
-    /// Steps 1 and 2: finds the damaged ranges, and overwrites each with the batches of another replica.
-    async fn overwrite_all(&self) -> Outcome {
+    /// Finds the damaged offset ranges of this replica, and overwrites each with the batches of another replica. Marks those that no replica has as lost. Returns `RetryLater` if any range may still be repaired, and otherwise the worst outcome.
+    async fn repair_damaged_ranges(&self) -> AttemptOutcome {
         let replica = self.replica.clone();
-        let examine = move || {
+        let examine_log = move || {
             let log = replica.log()?;
             // Only durable records count as damaged.
             let _ = log.sync();
@@ -197,43 +205,44 @@ impl Repairer {
             Ok(log)
         };
 
-        let log = match env::blocking(examine).await {
-            _ if self.others().is_empty() => {
-                return Outcome::Hopeless;
+        let log = match env::blocking(examine_log).await {
+            _ if self.other_replicas().is_empty() => {
+                return AttemptOutcome::Unrecoverable;
             }
             // Nothing is written to that disk any more, and the replica does not lead.
-            _ if self.replica.fenced().is_some() => return Outcome::Hopeless,
+            _ if self.replica.fenced().is_some() => return AttemptOutcome::Unrecoverable,
             Ok(Ok(log)) => log,
             Ok(Err(LogError::Io { .. } | LogError::Full { .. } | LogError::Closed)) | Err(_) => {
-                return Outcome::Later;
+                return AttemptOutcome::RetryLater;
             }
-            Ok(Err(_)) => return Outcome::NeedsCopy,
+            // The log cannot be opened at all.
+            Ok(Err(_)) => return AttemptOutcome::NeedsFullCopy,
         };
 
-        let mut worst = Outcome::Whole;
-        let mut has_hope = false;
-        let mut hopeless = Vec::new();
-        for damage in Vec::from_iter(unreadable(&log)) {
+        let mut worst_outcome = AttemptOutcome::Repaired;
+        let mut should_retry = false;
+        let mut lost_ranges = Vec::new();
+        for damage in Vec::from_iter(damaged_ranges(&log)) {
             let offsets = damage.first..damage.end;
-            let outcome = self.overwrite(&log, damage).await;
-            if outcome == Outcome::Hopeless {
-                hopeless.push(offsets);
+            let outcome = self.repair_range(&log, damage).await;
+            if outcome == AttemptOutcome::Unrecoverable {
+                lost_ranges.push(offsets);
             }
-            worst = worst.max(outcome);
-            has_hope = has_hope || outcome == Outcome::Later;
+            worst_outcome = worst_outcome.max(outcome);
+            should_retry = should_retry || outcome == AttemptOutcome::RetryLater;
         }
 
-        self.replica.set_lost(hopeless);
-        if has_hope { Outcome::Later } else { worst }
+        self.replica.set_lost(lost_ranges);
+        if should_retry { AttemptOutcome::RetryLater } else { worst_outcome }
     }
 
-    /// Overwrites one damaged range, piece by piece, with batches from whichever other replica has them.
-    async fn overwrite(&self, log: &Arc<Log>, damage: Damage) -> Outcome {
+    /// Overwrites one damaged offset range, piece by piece, with batches from whichever other replica has them. If none can supply a piece, returns the most hopeful outcome among them.
+    async fn repair_range(&self, log: &Arc<Log>, damage: Damage) -> AttemptOutcome {
         let id = self.replica.id();
         let mut repair = Repair::of(damage.clone());
         'pieces: loop {
             let missing = repair.missing();
-            let mut best = Outcome::Hopeless;
+            let mut best_outcome = AttemptOutcome::Unrecoverable;
             let request = ReadBatches {
                 topic: id.topic_id,
                 partition: id.index,
@@ -241,93 +250,101 @@ impl Repairer {
                 end: missing.end.0,
             };
 
-            for node in self.others() {
-                let answer = if self.replicas.node.image().is_alive(node) {
-                    self.replicas.node.link().call(node, &request, READ_WITHIN).await.ok()
+            for node in self.other_replicas() {
+                let response = if self.replicas.node.image().is_alive(node) {
+                    self.replicas.node.link().call(node, &request, READ_TIMEOUT).await.ok()
                 } else {
                     None
                 };
-                let Some(Some(bytes)) = answer else {
-                    // A replica whose log begins later is of use for a new copy.
-                    let is_trimmed = missing.start < log.log_start();
-                    best = best.min(if answer.is_none() {
-                        Outcome::Later
-                    } else if is_trimmed {
-                        Outcome::NeedsCopy
+                // The outer `None` means no response, and the inner one that the node cannot read these offsets.
+                let Some(Some(bytes)) = response else {
+                    // A replica that has deleted these offsets, as this one has, is of use for a copy from scratch.
+                    let is_below_log_start = missing.start < log.log_start();
+                    best_outcome = best_outcome.min(if response.is_none() {
+                        AttemptOutcome::RetryLater
+                    } else if is_below_log_start {
+                        AttemptOutcome::NeedsFullCopy
                     } else {
-                        best
+                        best_outcome
                     });
                     continue;
                 };
 
                 let log = log.clone();
-                let Ok((Ok(repaired), rest)) =
+                let Ok((Ok(piece_outcome), updated_repair)) =
                     env::blocking(move || (log.repair(&mut repair, &bytes), repair)).await
                 else {
-                    return Outcome::Later;
+                    return AttemptOutcome::RetryLater;
                 };
 
-                repair = rest;
-                match repaired {
+                repair = updated_repair;
+                match piece_outcome {
                     RepairOutcome::Partly => continue 'pieces,
-                    RepairOutcome::Misfit => best = Outcome::NeedsCopy,
-                    RepairOutcome::Gone => return Outcome::Later,
+                    // The log rejects the other replica's batches, for example because they differ from the damaged ones.
+                    RepairOutcome::Misfit => best_outcome = AttemptOutcome::NeedsFullCopy,
+                    RepairOutcome::Gone => return AttemptOutcome::RetryLater,
                     RepairOutcome::Wholly => {
                         self.replicas.mended.repaired.fetch_add(1, Ordering::Relaxed);
                         tracing::warn!(
                             topic = %id.topic, partition = id.index, first_offset = %damage.first, end_offset = %damage.end, from = %node,
                             "repaired damaged records from another replica; check the disk"
                         );
-                        return Outcome::Whole;
+                        return AttemptOutcome::Repaired;
                     }
                 }
             }
-            return best;
+            return best_outcome;
         }
     }
 
-    /// Step 3: has an in-sync replica verify its whole log, and then asks the controller to let this replica copy the partition anew.
-    async fn copy_anew(&self) -> Outcome {
+    /// Has an in-sync replica verify its whole log, and then requests from the controller that this damaged replica copies the partition from scratch. Returns `Unrecoverable` if every other replica has responded that it is damaged or too short, and otherwise `RetryLater`.
+    async fn request_full_copy(&self) -> AttemptOutcome {
         let id = self.replica.id();
-        let mut best = Outcome::Hopeless;
+        let mut outcome = AttemptOutcome::Unrecoverable;
         let topic = id.topic_id;
         let partition = id.index;
-        for node in self.others() {
+        for node in self.other_replicas() {
             let image = self.replicas.node.image();
             let committed = self.replica.committed();
-            let is_in_sync = self.image().is_some_and(|it| it.isr.contains(&node));
-            let answer = match image.broker(node).filter(|it| is_in_sync && !it.fenced) {
+            let is_in_sync = self
+                .partition_image()
+                .is_some_and(|partition_image| partition_image.isr.contains(&node));
+            let response = match image.broker(node).filter(|broker| is_in_sync && !broker.fenced) {
                 Some(broker) => self
                     .replicas
                     .node
                     .link()
-                    .call(node, &CheckReplica { topic, partition }, CHECKED_WITHIN)
+                    .call(node, &CheckReplica { topic, partition }, REPLICA_CHECK_TIMEOUT)
                     .await
                     .ok()
-                    .map(|end| (end, broker.epoch)),
+                    .map(|log_end| (log_end, broker.epoch)),
                 None => None,
             };
 
-            match answer {
-                None => best = Outcome::Later,
-                Some((Some(end), epoch)) if end >= committed.0 => {
+            match response {
+                None => outcome = AttemptOutcome::RetryLater,
+                Some((Some(log_end), broker_epoch)) if log_end >= committed.0 => {
                     if self.replica.is_retired()
                         || !self
                             .replicas
-                            .report(Trouble::Damaged { topic, partition, intact: (node, epoch) })
+                            .report_to_controller(Trouble::Damaged {
+                                topic,
+                                partition,
+                                intact: (node, broker_epoch),
+                            })
                             .await
                     {
-                        return Outcome::Later;
+                        return AttemptOutcome::RetryLater;
                     }
 
                     self.replicas.mended.repaired.fetch_add(1, Ordering::Relaxed);
                     tracing::warn!(topic = %id.topic, partition, from = %node, "this replica is damaged, and copies the partition anew; check the disk");
                     // The replica is retired by now, unless the controller has added it again in the same step.
-                    return Outcome::Later;
+                    return AttemptOutcome::RetryLater;
                 }
                 Some(_) => {}
             }
         }
-        best
+        outcome
     }
 }

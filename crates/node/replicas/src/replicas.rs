@@ -18,7 +18,7 @@ use crate::limits::{HANDLES_FOR_A_RECOVERY, RECOVERIES_AT_ONCE};
 use crate::log_dirs::LogDirs;
 use crate::node::Node;
 use crate::schema_gate::SchemaGate;
-use crate::tiers::notes::Marker;
+use crate::tiers::state::MarkerState;
 use crate::topic_table::{Topic, TopicRef, TopicTable};
 
 /// The partitions of this node.
@@ -34,41 +34,45 @@ pub struct Replicas {
     pub replicator: Arc<Replicator>,
     /// The threads that compact its logs.
     pub cleaners: Cleaners,
-    pub(crate) freeing: crate::free_requests::FreeingQueue,
+    pub(crate) free_requests: crate::free_requests::FreeingQueue,
     /// Runs reads that have to wait for a disk.
     pub cold_reads: ColdReads,
     /// Downloads records from the bucket.
     pub downloads: Cache,
-    /// Whether this node, and the followers of the tiered partitions that it leads, have found the marker in their bucket.
-    pub(crate) markers: parking_lot::Mutex<BTreeMap<NodeId, Marker>>,
-    /// The memory for requests and replies in flight.
+    /// Whether this node, and the followers of the tiered partitions that it leads, have found the cluster's marker object in their bucket.
+    pub(crate) bucket_markers: parking_lot::Mutex<BTreeMap<NodeId, MarkerState>>,
+    /// The memory for requests and responses in flight.
     pub budget: Budget,
     /// What became of damaged replicas.
+    #[deprecated = "RN:pub:8655632:mended:repair_stats"]
     pub mended: RepairCounts,
     /// Checks the schema ids of records for topics that demand schemas.
     pub schema_gate: SchemaGate,
-    /// Trims are refused until this monotonic time; see [`Replicas::hold_trims`].
-    pub(crate) trims_held_until: parking_lot::Mutex<Duration>,
-    pub(crate) pause: parking_lot::Mutex<Option<crate::paused::Pause>>,
+    /// Deletions of records are rejected until this monotonic time; see [`Replicas::block_deletions_for`].
+    pub(crate) deletions_blocked_until: parking_lot::Mutex<Duration>,
+    pub(crate) pause: parking_lot::Mutex<Option<crate::pause_state::Pause>>,
 }
 
 /// The damage on this node, since its process started.
 #[derive(Debug, Default)]
+#[deprecated = "RN:pub:5434908:RepairCounts:RepairStats"]
 pub struct RepairCounts {
-    /// Ranges that were overwritten, and replicas that were copied anew.
+    /// Ranges that were overwritten, and replicas that were copied from scratch.
     pub repaired: AtomicU64,
     /// The number of damaged offsets that readers have skipped.
+    #[deprecated = "RN:pub:1495489:passed:skipped_offsets"]
     pub passed: AtomicU64,
     /// Replicas that are damaged now, and have another one to repair them from.
-    pub(crate) damaged: AtomicU64,
+    pub(crate) under_repair: AtomicU64,
     /// The only replicas of their partitions that were damaged when their logs were last seen open.
-    pub(crate) lost: parking_lot::Mutex<std::collections::BTreeSet<(metadata::TopicId, i32)>>,
+    pub(crate) damaged_sole_replicas:
+        parking_lot::Mutex<std::collections::BTreeSet<(metadata::TopicId, i32)>>,
     /// The damaged replicas that the first attempt has not repaired.
     pub(crate) unrepaired: parking_lot::Mutex<std::collections::BTreeSet<(metadata::TopicId, i32)>>,
 }
 
 impl Replicas {
-    /// No partition is known until the metadata is applied.
+    /// Creates the node's replica manager. `bucket` is the tiered storage, if there is one. No partition is known until the metadata is applied.
     #[must_use]
     pub fn new(node: Arc<Node>, log_dirs: LogDirs, bucket: Option<Bucket>) -> Replicas {
         let config = node.config();
@@ -77,14 +81,14 @@ impl Replicas {
         Replicas {
             topics: TopicTable::default(),
             cleaners: Cleaners::new(&node.env, log_dirs.dirs()),
-            freeing: crate::free_requests::FreeingQueue::default(),
+            free_requests: crate::free_requests::FreeingQueue::default(),
             cold_reads: ColdReads::new(node.env.clock.clone()),
             downloads: bucket
-                .map(|it| Cache::new(&node.env, it, config.remote.cache_bytes))
+                .map(|bucket| Cache::new(&node.env, bucket, config.remote.cache_bytes))
                 .unwrap_or_default(),
-            markers: parking_lot::Mutex::default(),
+            bucket_markers: parking_lot::Mutex::default(),
             mended: RepairCounts::default(),
-            trims_held_until: Duration::ZERO.into(),
+            deletions_blocked_until: Duration::ZERO.into(),
             pause: parking_lot::Mutex::default(),
             schema_gate: SchemaGate::new(node.clone()),
             budget: Budget::new(config.queued_max_request_bytes, config.socket_request_max_bytes),
@@ -102,23 +106,25 @@ impl Replicas {
         })
     }
 
-    /// Reports changes of the in-sync sets of partitions that this node leads.
+    /// Sends the changes of in-sync sets that this node's leaders want to the controller, like Kafka's `AlterPartition`. Tells a leader if its change has failed; a success arrives with the metadata. Runs until the task is aborted.
+    #[deprecated = "RN:pub:9801159:report_in_sync:send_isr_changes"]
     pub async fn report_in_sync(self: Arc<Replicas>) {
         loop {
             let changes = self.replicator.wanted_changes().await;
-            let epoch = self.node.image().broker(self.node.id).map_or(-1, |broker| broker.epoch);
+            let broker_epoch =
+                self.node.image().broker(self.node.id).map_or(-1, |broker| broker.epoch);
             let operation = Operation::AlterPartitions {
                 node: self.node.id,
-                broker_epoch: epoch,
+                broker_epoch,
                 changes: changes.clone(),
             };
 
             match self.node.quorum.submit(operation).await {
-                Ok(Outcome::PartitionsAltered(answers)) => {
-                    for (change, answer) in changes.iter().zip(answers) {
-                        if let Err(refusal) = answer {
-                            tracing::debug!(?change, %refusal, "in-sync set not changed");
-                            self.replicator.change_failed(change, Some(&refusal));
+                Ok(Outcome::PartitionsAltered(results)) => {
+                    for (change, result) in changes.iter().zip(results) {
+                        if let Err(error) = result {
+                            tracing::debug!(?change, refusal = %error, "in-sync set not changed");
+                            self.replicator.change_failed(change, Some(&error));
                         }
                     }
                 }
@@ -145,15 +151,18 @@ impl Replicas {
         self.log_dirs.close();
     }
 
-    /// This node's replica of a partition, for followers to read from. `None` for a retired replica, so that one that changes its log
-    /// directory is looked up again.
-    pub fn served(&self, topic: metadata::TopicId, number: i32) -> Option<Arc<Partition>> {
-        self.topics.topic(TopicRef::Id(topic))?.replica(number).filter(|it| !it.is_retired())
+    /// This node's replica of a partition, for followers to read from. `None` for a replica that is out of service, so that one that changes its log directory is looked up again.
+    #[deprecated = "RN:pub:9256300:served:active_replica"]
+    pub fn served(&self, topic: metadata::TopicId, partition_index: i32) -> Option<Arc<Partition>> {
+        self.topics
+            .topic(TopicRef::Id(topic))?
+            .replica(partition_index)
+            .filter(|replica| !replica.is_retired())
     }
 
     /// Removes the files of deleted topics in the background. Large files take a while, and neither
     /// the next metadata change nor the start should wait for them.
-    pub(crate) fn remove_deleted(&self) {
+    pub(crate) fn purge_deleted_files(&self) {
         for dir in self.log_dirs.dirs() {
             let dir = dir.clone();
             env::blocking(move || {
@@ -167,36 +176,37 @@ impl Replicas {
         }
     }
 
-    /// Opens the logs that were in use when the last process died. So no request has to wait for
-    /// their recovery later, and damage is reported now.
+    /// Opens the logs that were in use when the last process died, on several threads. So no request has to wait for their recovery later, and damage is reported now. It blocks.
+    #[deprecated = "RN:pub:2362157:recover:recover_unclean_logs"]
     pub fn recover(&self) {
         let partitions = self.topics.topics().into_iter().flat_map(|topic| topic.partitions());
-        let left = Vec::from_iter(partitions.filter(|partition| {
+        let unrecovered = Vec::from_iter(partitions.filter(|partition| {
             partition.storage().dir.is_unrecovered(partition.id().topic_id.0, partition.id().index)
         }));
-        let count = left.len();
-        let left = parking_lot::Mutex::new(left.into_iter());
-        let open_all = || {
+        let log_count = unrecovered.len();
+        let unrecovered = parking_lot::Mutex::new(unrecovered.into_iter());
+        let open_remaining = || {
             loop {
-                let Some(partition) = left.lock().next() else { return };
+                let Some(partition) = unrecovered.lock().next() else { return };
                 // The partition has already logged a failure.
                 let _ = partition.log();
             }
         };
 
         let disk = &self.node.env.disk;
-        let threads = match disk.threads_max() {
+        let thread_count = match disk.threads_max() {
+            // A disk that allows only one thread, as in a simulation, gets no helpers.
             1 => 1,
             _ => RECOVERIES_AT_ONCE.min(disk.handles_max() / HANDLES_FOR_A_RECOVERY),
         };
         std::thread::scope(|scope| {
-            for _ in 1..threads.min(count) {
+            for _ in 1..thread_count.min(log_count) {
                 // Without another thread, this one does all the work.
                 let _ = std::thread::Builder::new()
                     .name("recover".to_owned())
-                    .spawn_scoped(scope, open_all);
+                    .spawn_scoped(scope, open_remaining);
             }
-            open_all();
+            open_remaining();
         });
     }
 }

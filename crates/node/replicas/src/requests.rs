@@ -14,17 +14,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits::COLD_READ_BYTES;
 use crate::node::AwaitMetadata;
-use crate::pace::{Stop, Throttle};
 use crate::replicas::Replicas;
 use crate::schema_gate::ExpireSubject;
+use crate::throttle::{StopSignal, Throttle, UNLIMITED_RATE};
 
-use crate::tiers::notes::Marker;
+use crate::tiers::state::MarkerState;
 use crate::topic_table::TopicRef;
 
 /// How long another node may take to check a whole replica.
-pub(crate) const CHECKED_WITHIN: Duration = Duration::from_secs(6 * 3_600);
+pub(crate) const REPLICA_CHECK_TIMEOUT: Duration = Duration::from_secs(6 * 3_600);
 
-/// Asks a node for its disk usage.
+/// Requests the disk usage of a node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct ReportUsage {
     with_sizes: bool,
@@ -49,15 +49,15 @@ pub(crate) struct CheckReplica {
 }
 link::request!(CheckReplica, "replicas.check", Read, Background => Option<i64>);
 
-/// Asks whether the node's bucket is the cluster's.
+/// Requests whether the node's bucket has the cluster's marker object, and so is the cluster's.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct FindMarker;
-link::request!(FindMarker, "replicas.bucket_marker", Read, Background => Marker);
+pub(crate) struct CheckBucketMarker;
+link::request!(CheckBucketMarker, "replicas.bucket_marker", Read, Background => MarkerState);
 
 /// The disk usage and the repair counts of a node.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct NodeUsage {
-    /// Its disks, and the sizes of its replicas if they were asked for.
+    /// Its disks, and the sizes of its replicas if they were requested.
     pub usage: Usage,
     /// How many repairs the node has made. See [`crate::replicas::RepairCounts`].
     pub repaired: u64,
@@ -66,23 +66,24 @@ pub struct NodeUsage {
 }
 
 /// Throttles the check of a replica, and ends it when the replica's log is closed.
-struct WhileOpen<'a> {
+struct CheckThrottle<'a> {
     log: &'a log::Log,
     throttle: Throttle<'a>,
 }
 
-impl Pace for WhileOpen<'_> {
+impl Pace for CheckThrottle<'_> {
     fn spent(&self, bytes: u64) -> bool {
         !self.log.is_closed() && self.throttle.spent(bytes)
     }
 }
 
 impl Replicas {
-    /// Begins to serve the requests of all nodes, including this one.
+    /// Registers the handlers for what other nodes, and this one, request about replicas over the link between nodes.
+    #[deprecated = "RN:pub:3549733:serve:register_handlers"]
     pub fn serve(self: &Arc<Self>) {
         let link = self.node.link();
         link.serve(self, async |replicas: Arc<Self>, request, _| {
-            replicas.ends_of_epochs(request).await
+            replicas.handle_epoch_end_offsets(request).await
         });
         link.serve(self, async |replicas: Arc<Self>, ExpireSubject(subject), _| {
             replicas.schema_gate.expire(&subject);
@@ -90,52 +91,70 @@ impl Replicas {
         link.serve(self, async |replicas: Arc<Self>, AwaitMetadata(version), _| {
             _ = replicas.node.applied.subscribe().wait_for(|applied| *applied >= version).await;
         });
-        link.serve(self, async |replicas: Arc<Self>, ReportUsage { with_sizes }, _| {
-            env::blocking(move || replicas.usage(with_sizes)).await.ok()
+        link.serve(self, async |replicas: Arc<Self>, request: ReportUsage, _| {
+            env::blocking(move || replicas.handle_report_usage(&request)).await.ok()
         });
         link.serve(self, async |replicas: Arc<Self>, request: ReadBatches, _| {
-            let replica = replicas.replica(request.topic, request.partition)?;
+            let replica = replicas.local_replica(request.topic, request.partition)?;
             let offsets = Offset(request.from)..Offset(request.end);
-            env::blocking(move || batches(&replica, offsets)).await.ok()?
+            env::blocking(move || read_verified_batches(&replica, offsets)).await.ok()?
         });
         link.serve(self, async |replicas: Arc<Self>, request: CheckReplica, _| {
-            let replica = replicas.replica(request.topic, request.partition)?;
-            env::blocking(move || replicas.check(&replica)).await.ok()?
+            let replica = replicas.local_replica(request.topic, request.partition)?;
+            env::blocking(move || replicas.verify_replica(&replica)).await.ok()?
         });
-        link.serve(self, async |replicas: Arc<Self>, FindMarker, _| {
-            replicas.marker_at(replicas.node.id)
+        link.serve(self, async |replicas: Arc<Self>, CheckBucketMarker, _| {
+            replicas.marker_state_of(replicas.node.id)
         });
         link.serve(self, |replicas, request, _| {
-            std::future::ready(replicas.queue_freeing(request))
+            std::future::ready(replicas.handle_free_records(request))
         });
-        link.serve(self, |replicas, letters, _| replicas.append_letters(letters));
+        link.serve(self, |replicas, request, _| replicas.handle_append_dead_letters(request));
         link.serve(self, |replicas, request, _| {
-            std::future::ready(replicas.find_letters_end(&request))
+            std::future::ready(replicas.handle_dead_letter_end_offset(&request))
         });
     }
 
-    /// Asks a node for its disk usage and, with `with_sizes`, the sizes of its replicas. `None` if it does not answer in time.
+    /// Requests the disk usage of a node and, with `with_sizes`, the sizes of its replicas. `None` if it does not respond in time.
+    #[deprecated = "RN:pub:4550689:usage_of:fetch_disk_usage"]
     pub async fn usage_of(
         self: &Arc<Self>,
         node: NodeId,
         with_sizes: bool,
-        within: Duration,
+        timeout: Duration,
     ) -> Option<NodeUsage> {
-        self.node.link().call(node, &ReportUsage { with_sizes }, within).await.ok()?
+        self.node.link().call(node, &ReportUsage { with_sizes }, timeout).await.ok()?
     }
 
-    /// Has `node` read its whole replica of a partition. Returns true if it answers that it found no damage.
+    /// Has `node` read its whole replica of a partition. Returns true if it responds that it found no damage.
+    #[deprecated = "RN:pub:6300396:is_intact:verify_replica_on"]
     pub async fn is_intact(self: &Arc<Self>, node: NodeId, topic: TopicId, partition: i32) -> bool {
         let request = CheckReplica { topic, partition };
-        matches!(self.node.link().call(node, &request, CHECKED_WITHIN).await, Ok(Some(_)))
+        matches!(self.node.link().call(node, &request, REPLICA_CHECK_TIMEOUT).await, Ok(Some(_)))
     }
 
-    fn replica(&self, topic: TopicId, partition: i32) -> Option<Arc<Partition>> {
+    fn local_replica(&self, topic: TopicId, partition: i32) -> Option<Arc<Partition>> {
         self.topics.topic(TopicRef::Id(topic))?.replica(partition)
     }
 
-    /// This node's working disks and its repair counts. With `with_sizes`, also the size of each non-empty replica.
-    fn usage(&self, with_sizes: bool) -> NodeUsage {
+    /// The size in bytes of each non-empty replica on this node, by topic and partition index.
+    fn replica_sizes(&self) -> Vec<(TopicId, Vec<(i32, u64)>)> {
+        let mut sizes_by_topic = Vec::new();
+        for topic in self.topics.topics() {
+            let sizes = topic
+                .partitions()
+                .into_iter()
+                .map(|replica| (replica.id().index, replica.size_bytes().unwrap_or(0)));
+            let sizes = Vec::from_iter(sizes.filter(|(_, bytes)| *bytes > 0));
+            if !sizes.is_empty() {
+                sizes_by_topic.push((topic.id, sizes));
+            }
+        }
+        sizes_by_topic
+    }
+
+    /// Describes this node's storage: the total and free space of each working log directory, how many replicas were repaired or are damaged, and on request the size of each replica.
+    fn handle_report_usage(&self, request: &ReportUsage) -> NodeUsage {
         let disks = self.log_dirs.dirs().filter(|dir| dir.fenced().is_none()).filter_map(|dir| {
             let space = dir.space().ok()?;
             Some(DiskUse {
@@ -144,31 +163,27 @@ impl Replicas {
                 free: space.available,
             })
         });
-        let sizes = self.topics.topics().into_iter().filter(|_| with_sizes).filter_map(|topic| {
-            let sizes = topic
-                .partitions()
-                .into_iter()
-                .map(|it| (it.id().index, it.size_bytes().unwrap_or(0)));
-            Some((topic.id, Vec::from_iter(sizes.filter(|(_, bytes)| *bytes > 0))))
-                .filter(|(_, sizes)| !sizes.is_empty())
-        });
+        let disks = disks.collect();
+        let sizes = if request.with_sizes { self.replica_sizes() } else { Vec::new() };
         NodeUsage {
-            usage: Usage { disks: disks.collect(), sizes: sizes.collect() },
+            usage: Usage { disks, sizes },
             repaired: self.mended.repaired.load(Ordering::Relaxed),
             damaged: self.damaged_count(),
         }
     }
 
-    /// Reads a whole replica, and returns its log end offset if it is intact. Damage is reported for repair.
-    fn check(&self, replica: &Arc<Partition>) -> Option<i64> {
+    /// Reads a whole local replica, and returns its log end offset if it is intact. `None` if it cannot be read or is damaged; damage is reported for repair.
+    fn verify_replica(&self, replica: &Arc<Partition>) -> Option<i64> {
         let log = replica.log().ok()?;
-        let stop = Stop::default();
-        if unreadable(&log).next().is_none() {
-            let throttle = Throttle::new(&stop, &self.node.env, &replica.storage().dir, f64::MAX);
-            log.scrub(&WhileOpen { log: &log, throttle }).ok()?;
+        let stop = StopSignal::default();
+        // Known damage makes the scan pointless.
+        if damaged_ranges(&log).next().is_none() {
+            let throttle =
+                Throttle::new(&stop, &self.node.env, &replica.storage().dir, UNLIMITED_RATE);
+            log.scrub(&CheckThrottle { log: &log, throttle }).ok()?;
         }
 
-        if unreadable(&log).next().is_some() {
+        if damaged_ranges(&log).next().is_some() {
             replica.report_damage();
             return None;
         }
@@ -177,12 +192,15 @@ impl Replicas {
 }
 
 /// The damaged ranges of a log that reach above its log start offset, so that a reader could still ask for them.
-pub(crate) fn unreadable(log: &log::Log) -> impl Iterator<Item = log::Damage> {
+pub(crate) fn damaged_ranges(log: &log::Log) -> impl Iterator<Item = log::Damage> {
     log.damages().into_iter().filter(|damage| damage.end > damage.first.max(log.log_start()))
 }
 
 /// Reads the first batches of `offsets`, with checksums verified, for the repair of another replica. `None` if they cannot be read.
-fn batches(replica: &Arc<Partition>, offsets: std::ops::Range<Offset>) -> Option<Bytes> {
+fn read_verified_batches(
+    replica: &Arc<Partition>,
+    offsets: std::ops::Range<Offset>,
+) -> Option<Bytes> {
     match replica.log().ok()?.read(offsets.start, offsets.end, COLD_READ_BYTES, true) {
         Ok(slice) => slice.load().ok(),
         Err(error) => {

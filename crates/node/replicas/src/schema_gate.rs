@@ -1,8 +1,8 @@
 //! Keeps records out of a topic that demands schemas, unless they carry an id of its subject. Payloads are not decoded.
-//! Every write of a client passes here, so the gate also asks `foreign_names`.
+//! Every write of a client passes here, so the gate also checks that no key reaches into the MQTT topics of another mapping.
 //!
-//! The node remembers the ids of each subject. It refuses an id only after the registry was asked anew, so a producer can use
-//! a schema as soon as it is registered. A deletion returns once all live nodes have expired what they remember.
+//! The node caches the ids of each subject. It rejects an id only after a new lookup in the registry, so a producer can use
+//! a schema as soon as it is registered. A deletion returns once all live nodes have expired their caches.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
@@ -16,23 +16,23 @@ use parking_lot::Mutex;
 use records::{Record, batches};
 use registry::{Mark, Side};
 
-use crate::foreign_names;
+use crate::mqtt_key_check;
 use crate::node::Node;
 use crate::topic_table::Topic;
 
 /// How long the cached ids of a subject are trusted. That matters only for a node that has missed a deletion.
 const CACHE_TTL: Duration = Duration::from_secs(10);
 
-/// A request to the registry for the schema ids of a subject. It yields `None` if the registry does not answer.
+/// A request to the registry for the schema ids of a subject. It yields `None` if the registry does not respond.
 pub type SchemaIdLookup = Pin<Box<dyn Future<Output = Option<Vec<Mark>>> + Send>>;
 
-/// What this node knows of the subjects of its topics.
+/// Checks the schema ids of produced records, with a cache of the ids of each subject.
 pub struct SchemaGate {
     node: Arc<Node>,
-    registry: OnceLock<Box<dyn Fn(String) -> SchemaIdLookup + Send + Sync>>,
-    known: Mutex<HashMap<String, SubjectIds>>,
-    /// Counts the deletions that this node has heard of. An answer of the registry from before one is not cached.
-    deletions: AtomicU64,
+    registry_lookup: OnceLock<Box<dyn Fn(String) -> SchemaIdLookup + Send + Sync>>,
+    cache: Mutex<HashMap<String, CachedSchemaIds>>,
+    /// Counts the schema deletions that this node has heard of. A response of the registry from before one is not cached.
+    deletion_count: AtomicU64,
 }
 
 /// Tells a node that versions of this subject were deleted.
@@ -42,22 +42,32 @@ pub(crate) struct ExpireSubject(pub String);
 link::request!(ExpireSubject, "schemas.expire", Conditional, Data => ());
 
 #[derive(Clone, Default)]
-struct SubjectIds {
-    marks: Arc<HashSet<Mark>>,
-    until: Duration,
+struct CachedSchemaIds {
+    ids: Arc<HashSet<Mark>>,
+    expires_at: Duration,
+}
+
+/// A record whose key or value lacks a schema id of the topic's subject.
+struct SchemaViolation {
+    fault: RecordFault,
+    /// Whether the record has some schema id, which may have been registered since the cache was filled.
+    has_schema_id: bool,
 }
 
 /// Why the [`SchemaGate`] does not let records pass.
 #[derive(Debug)]
+#[deprecated = "RN:pub:852864:SchemaRefusal:SchemaCheckError"]
 pub enum SchemaRefusal {
     /// A record has no schema id of the topic's subject, or its key makes an MQTT topic that is mapped elsewhere.
+    #[deprecated = "RN:pub:5875611:Refused:Rejected"]
     Refused(AppendError),
-    /// The registry does not answer. The producer should try again.
+    /// The registry does not respond. The producer should try again.
+    #[deprecated = "RN:pub:7265548:Unknown:RegistryUnavailable"]
     Unknown,
 }
 
 impl SchemaRefusal {
-    fn refused(fault: RecordFault) -> SchemaRefusal {
+    fn invalid_record(fault: RecordFault) -> SchemaRefusal {
         SchemaRefusal::Refused(AppendError::InvalidRecord {
             message: fault.message.clone(),
             records: vec![fault],
@@ -66,26 +76,27 @@ impl SchemaRefusal {
 }
 
 impl SchemaGate {
-    /// Sets the function that asks the registry for the ids of a subject. Only the first call has an effect.
-    pub fn ask_with(&self, registry: impl Fn(String) -> SchemaIdLookup + Send + Sync + 'static) {
-        let _ = self.registry.set(Box::new(registry));
+    /// Sets the function that fetches the schema ids of a subject from the registry. Only the first call has an effect.
+    #[deprecated = "RN:pub:187676:ask_with:set_registry_lookup"]
+    pub fn ask_with(&self, lookup: impl Fn(String) -> SchemaIdLookup + Send + Sync + 'static) {
+        let _ = self.registry_lookup.set(Box::new(lookup));
     }
 
-    /// Expires the cached schema ids of `subject` on all live nodes, so that they ask the registry again.
+    /// Expires the cached schema ids of `subject` on all live nodes, so that they fetch them from the registry again.
     pub async fn expire_everywhere(&self, subject: String) {
         self.node.tell_live_nodes(&ExpireSubject(subject)).await;
     }
 
     pub(crate) fn expire(&self, subject: &str) {
-        let mut all = self.known.lock();
-        self.deletions.fetch_add(1, Ordering::Relaxed);
-        if let Some(known) = all.get_mut(subject) {
-            known.until = Duration::ZERO;
+        let mut cache = self.cache.lock();
+        self.deletion_count.fetch_add(1, Ordering::Relaxed);
+        if let Some(cached) = cache.get_mut(subject) {
+            cached.expires_at = Duration::ZERO;
         }
     }
 
-    fn known(&self, subject: &str) -> SubjectIds {
-        self.known.lock().get(subject).cloned().unwrap_or_default()
+    fn cached_ids(&self, subject: &str) -> CachedSchemaIds {
+        self.cache.lock().get(subject).cloned().unwrap_or_default()
     }
 }
 
@@ -95,130 +106,146 @@ impl fmt::Debug for SchemaGate {
     }
 }
 
-fn demanded(topic: &Topic) -> impl Iterator<Item = Side> + use<> {
+/// The parts of a record, key or value, for which the topic requires a schema.
+fn sides_requiring_schema(topic: &Topic) -> impl Iterator<Item = Side> + use<> {
     let config = topic.config();
     let key = config.demands_key_schema.then_some(Side::Key);
     key.into_iter().chain(config.demands_value_schema.then_some(Side::Value))
 }
 
 impl SchemaGate {
+    /// Creates the check of schema ids with an empty cache. It cannot reach the registry until its lookup is set.
     pub(crate) fn new(node: Arc<Node>) -> SchemaGate {
         SchemaGate {
             node,
-            registry: OnceLock::new(),
-            known: Mutex::default(),
-            deletions: AtomicU64::new(0),
+            registry_lookup: OnceLock::new(),
+            cache: Mutex::default(),
+            deletion_count: AtomicU64::new(0),
         }
     }
 
-    /// Whether the cached ids suffice to let the batches pass, so that they may be appended without [`SchemaGate::check`].
+    /// Whether the batches pass with the cached schema ids alone, so that they may be appended without [`SchemaGate::check`].
     #[must_use]
+    #[deprecated = "RN:pub:2014111:knows:passes_from_cache"]
     pub fn knows(&self, topic: &Topic, batches: &[u8]) -> bool {
-        self.foreign_name(topic, batches).is_none()
-            && demanded(topic).all(|side| {
-                let known = self.known(&side.subject(&topic.name));
-                self.node.env.clock.monotonic() < known.until
-                    && check(topic, side, &known, batches).is_ok()
+        self.misrouted_record(topic, batches).is_none()
+            && sides_requiring_schema(topic).all(|side| {
+                let cached = self.cached_ids(&side.subject(&topic.name));
+                self.node.env.clock.monotonic() < cached.expires_at
+                    && check_schema_ids(topic, side, &cached, batches).is_ok()
             })
     }
 
-    /// See [`foreign_names::find`].
-    fn foreign_name(&self, topic: &Topic, batches: &[u8]) -> Option<RecordFault> {
+    /// The first record whose key would publish to an MQTT topic that is mapped to another log topic.
+    fn misrouted_record(&self, topic: &Topic, batches: &[u8]) -> Option<RecordFault> {
         let config = self.node.config();
-        let unpacked_bytes_max = topic.config().log.decompressed_bytes_max;
-        foreign_names::find(&config, &topic.name, unpacked_bytes_max, batches)
+        let decompressed_bytes_max = topic.config().log.decompressed_bytes_max;
+        mqtt_key_check::find_misrouted_record(&config, &topic.name, decompressed_bytes_max, batches)
     }
 
-    /// Checks the schema ids of the batches, and asks the registry unless the cache lets them pass. While the registry does not answer,
-    /// the ids that it has confirmed before still pass.
+    /// Checks that each record of the batches has a schema id of the topic's subject, if the topic requires that. Fetches the ids from the schema registry unless the cache lets the records pass. While the registry does not respond, the ids that it has confirmed before still pass.
     pub async fn check(&self, topic: &Topic, batches: &[u8]) -> Result<(), SchemaRefusal> {
         if self.knows(topic, batches) {
             return Ok(());
         }
 
-        if let Some(fault) = self.foreign_name(topic, batches) {
-            return Err(SchemaRefusal::refused(fault));
+        if let Some(fault) = self.misrouted_record(topic, batches) {
+            return Err(SchemaRefusal::invalid_record(fault));
         }
 
-        for side in demanded(topic) {
+        for side in sides_requiring_schema(topic) {
             let subject = side.subject(&topic.name);
-            // A record without any id is refused without asking the registry.
-            if let Err((fault, false)) = check(topic, side, &self.known(&subject), batches) {
-                return Err(SchemaRefusal::refused(fault));
+            // A record without any id is rejected without a lookup in the registry.
+            if let Err(SchemaViolation { fault, has_schema_id: false }) =
+                check_schema_ids(topic, side, &self.cached_ids(&subject), batches)
+            {
+                return Err(SchemaRefusal::invalid_record(fault));
             }
 
-            let deletions = self.deletions.load(Ordering::Relaxed);
-            let answer = self.registry.get().ok_or(SchemaRefusal::Unknown)?(subject.clone()).await;
-            let is_answered = answer.is_some();
+            let deletions_before = self.deletion_count.load(Ordering::Relaxed);
+            let response =
+                self.registry_lookup.get().ok_or(SchemaRefusal::Unknown)?(subject.clone()).await;
+            let has_response = response.is_some();
             let now = self.node.env.clock.monotonic();
-            let marks = answer.map_or_else(
-                || self.known(&subject).marks,
-                |it| Arc::new(it.into_iter().collect()),
+            let ids = response.map_or_else(
+                || self.cached_ids(&subject).ids,
+                |ids| Arc::new(ids.into_iter().collect()),
             );
 
-            let known = SubjectIds { marks, until: now + CACHE_TTL };
+            let cached = CachedSchemaIds { ids, expires_at: now + CACHE_TTL };
 
             {
-                let mut all = self.known.lock();
-                if all.len() == all.capacity() {
-                    all.retain(|_, it| now < it.until + 100 * CACHE_TTL);
+                let mut cache = self.cache.lock();
+                // Rather than let the map grow, drop the subjects that have not been used for long.
+                if cache.len() == cache.capacity() {
+                    cache.retain(|_, entry| now < entry.expires_at + 100 * CACHE_TTL);
                 }
-                if deletions == self.deletions.load(Ordering::Relaxed) {
-                    all.insert(subject, known.clone());
+                // A response from before a deletion may have deleted ids, so it is not cached.
+                if deletions_before == self.deletion_count.load(Ordering::Relaxed) {
+                    cache.insert(subject, cached.clone());
                 }
             }
 
-            check(topic, side, &known, batches).map_err(|(fault, has_mark)| {
-                if has_mark && !is_answered {
-                    SchemaRefusal::Unknown
-                } else {
-                    SchemaRefusal::refused(fault)
-                }
-            })?;
+            check_schema_ids(topic, side, &cached, batches).map_err(
+                |SchemaViolation { fault, has_schema_id }| {
+                    if has_schema_id && !has_response {
+                        SchemaRefusal::Unknown
+                    } else {
+                        SchemaRefusal::invalid_record(fault)
+                    }
+                },
+            )?;
         }
         Ok(())
     }
 }
 
-/// Checks that the key or the value of each record has one of the `known` ids. Fails with the first record that does not, and with
-/// whether that record has a schema id at all.
-fn check(
+/// Checks that the key or the value, as `side` says, of each record in the batches `bytes` has one of the `allowed` schema ids. Fails with the first record that does not.
+fn check_schema_ids(
     topic: &Topic,
     side: Side,
-    known: &SubjectIds,
+    allowed: &CachedSchemaIds,
     bytes: &[u8],
-) -> Result<(), (RecordFault, bool)> {
-    let unreadable = |cause: &dyn fmt::Display| {
-        (RecordFault { index: 0, message: format!("its schema cannot be checked: {cause}") }, false)
+) -> Result<(), SchemaViolation> {
+    let undecodable = |cause: &dyn fmt::Display| {
+        let message = format!("its schema cannot be checked: {cause}");
+        SchemaViolation { fault: RecordFault { index: 0, message }, has_schema_id: false }
     };
     let bytes_max = topic.config().log.decompressed_bytes_max;
 
-    // The log refuses a damaged batch, with an error that makes the producer send it again.
-    for batch in batches(bytes).map_while(Result::ok).take_while(|it| it.check_crc().is_ok()) {
-        let section = batch.uncompressed_records(bytes_max).map_err(|it| unreadable(&it))?;
-        for (index, record) in (0..).zip(batch.records(&section)) {
-            let Some(mark) = mark_of(&record.map_err(|it| unreadable(&it))?, side) else {
+    // A damaged batch ends the check. The log rejects it, with an error that makes the producer send it again.
+    for batch in batches(bytes).map_while(Result::ok).take_while(|batch| batch.check_crc().is_ok())
+    {
+        let record_bytes =
+            batch.uncompressed_records(bytes_max).map_err(|error| undecodable(&error))?;
+        for (index, record) in (0..).zip(batch.records(&record_bytes)) {
+            // A null key or value needs no schema.
+            let Some(schema_id) = schema_id_of(&record.map_err(|error| undecodable(&error))?, side)
+            else {
                 continue;
             };
-            if mark.is_none_or(|it| !known.marks.contains(&it)) {
-                let has = mark
-                    .map_or_else(|| "no schema id".to_owned(), |it| format!("the schema id {it}"));
+            if schema_id.is_none_or(|id| !allowed.ids.contains(&id)) {
+                let actual = schema_id
+                    .map_or_else(|| "no schema id".to_owned(), |id| format!("the schema id {id}"));
                 let part = side.name();
                 let subject = side.subject(&topic.name);
                 let message = format!(
-                    "the record's {part} has {has}, and the topic demands one of the subject {subject}"
+                    "the record's {part} has {actual}, and the topic demands one of the subject {subject}"
                 );
-                return Err((RecordFault { index, message }, mark.is_some()));
+                let fault = RecordFault { index, message };
+                return Err(SchemaViolation { fault, has_schema_id: schema_id.is_some() });
             }
         }
     }
     Ok(())
 }
 
-/// The schema id of a record's key or value. The outer `None` is for null, which needs no schema, and `Some(None)` for data without an
-/// id.
-fn mark_of(record: &Record<'_>, side: Side) -> Option<Option<Mark>> {
+/// The schema id of a record's key or value, from a header or else from the start of the data. The outer `None` is for null, which needs no schema, and `Some(None)` for data without an id.
+fn schema_id_of(record: &Record<'_>, side: Side) -> Option<Option<Mark>> {
     let bytes = if side == Side::Key { record.key } else { record.value }?;
     let header = record.headers.filter(|(name, _)| *name == side.header().as_bytes()).last();
-    Some(Mark::split(header.and_then(|(_, value)| value).unwrap_or(bytes)).map(|(mark, _)| mark))
+    Some(
+        Mark::split(header.and_then(|(_, value)| value).unwrap_or(bytes))
+            .map(|(schema_id, _)| schema_id),
+    )
 }

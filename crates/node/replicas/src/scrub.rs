@@ -1,7 +1,7 @@
 //! Looks for damaged records, with one thread for each log directory: at once where a read met damage, and
 //! in a slow pass over all logs.
 //!
-//! The threads yield to all other work ([`crate::pace`]), and the slow pass reads at most
+//! The threads yield to all other work ([`crate::throttle`]), and the slow pass reads at most
 //! `log.scrub.bytes.per.second`. A closed log is opened for the check and closed again.
 
 use std::sync::{Arc, Weak};
@@ -13,45 +13,51 @@ use log::{LogDir, LogError, Pace, ScrubError, ScrubReport, Scrubber};
 use parking_lot::Mutex;
 use replication::{Partition, Storage};
 
-use crate::pace::{Stop, Throttle};
 use crate::replicas::Replicas;
+use crate::throttle::{StopSignal, Throttle, UNLIMITED_RATE};
 
 /// How often to look for damage that reads have met.
-const LOOKS_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long after the start a pass may begin or continue. Clients reconnect first.
-const BEGINS_AFTER: Duration = Duration::from_secs(60);
+const STARTUP_DELAY: Duration = Duration::from_secs(60);
 /// How many partitions are selected at a time.
-const CHOSEN: usize = 1000;
+const PARTITIONS_PER_STEP: usize = 1000;
 
-/// State shared by the threads and the broker.
+/// The threads that look for damaged records, with their state.
 #[derive(Debug)]
+#[deprecated = "RN:pub:2676540:Scrub:ScrubThreads"]
 pub struct Scrub {
     /// One for each log directory, in the same order, so that no disk waits for another.
-    directories: Vec<Arc<Shared>>,
+    directories: Vec<Arc<DirScrubState>>,
     threads: Mutex<Vec<Thread>>,
 }
 
+/// The state of the scrub of one log directory.
 #[derive(Debug)]
-struct Shared {
+struct DirScrubState {
     scrubber: Scrubber,
-    stop: Stop,
-    started: Duration,
+    stop: StopSignal,
+    started_at: Duration,
 }
 
 impl Scrub {
-    /// No thread runs until [`start`].
+    /// Loads the progress of the scrub for each log directory. No thread runs until [`start`].
     pub fn new<'a>(env: &Env, dirs: impl Iterator<Item = &'a Arc<LogDir>>) -> Scrub {
-        let started = env.clock.monotonic();
-        let of_dir = |dir: &'a Arc<LogDir>| {
-            Arc::new(Shared { scrubber: Scrubber::open(env, dir), stop: Stop::default(), started })
+        let started_at = env.clock.monotonic();
+        let state_for = |dir: &'a Arc<LogDir>| {
+            Arc::new(DirScrubState {
+                scrubber: Scrubber::open(env, dir),
+                stop: StopSignal::default(),
+                started_at,
+            })
         };
-        Scrub { directories: dirs.map(of_dir).collect(), threads: Mutex::default() }
+        Scrub { directories: dirs.map(state_for).collect(), threads: Mutex::default() }
     }
 
-    /// Ends the threads.
+    /// Stops the scrub threads and waits for them. Then saves their progress for the next process, in each of `dirs` that has not failed.
     pub fn stop<'a>(&self, dirs: impl Iterator<Item = &'a Arc<LogDir>>) {
-        for shared in &self.directories {
-            shared.stop.stop();
+        for state in &self.directories {
+            state.stop.stop();
         }
         let threads = std::mem::take(&mut *self.threads.lock());
         if threads.is_empty() {
@@ -62,21 +68,23 @@ impl Scrub {
             thread.join();
         }
 
-        for (shared, _) in
+        for (state, _) in
             self.directories.iter().zip(dirs).filter(|(_, dir)| dir.fenced().is_none())
         {
-            shared.scrubber.keep();
+            state.scrubber.keep();
         }
     }
 }
 
-/// Starts the threads.
+/// Starts one thread for each log directory that looks for damaged records.
 pub fn start(scrub: &Scrub, replicas: &Arc<Replicas>) {
     let supervisor = &replicas.node.env.supervisor;
-    let start = |(n, shared): (usize, &Arc<Shared>)| {
-        let shared = shared.clone();
-        let weak = Arc::downgrade(replicas);
-        match supervisor.spawn_thread(format!("scrub-{n}"), move || run(&shared, &weak, n)) {
+    let spawn_scrubber = |(index, state): (usize, &Arc<DirScrubState>)| {
+        let state = state.clone();
+        let weak_replicas = Arc::downgrade(replicas);
+        match supervisor.spawn_thread(format!("scrub-{index}"), move || {
+            run_scrub_thread(&state, &weak_replicas, index);
+        }) {
             Ok(thread) => Some(thread),
             Err(error) => {
                 tracing::error!(%error, "records are not checked for damage; restart the broker");
@@ -84,54 +92,57 @@ pub fn start(scrub: &Scrub, replicas: &Arc<Replicas>) {
             }
         }
     };
-    *scrub.threads.lock() = scrub.directories.iter().enumerate().filter_map(start).collect();
+    *scrub.threads.lock() =
+        scrub.directories.iter().enumerate().filter_map(spawn_scrubber).collect();
 }
 
-/// The loop of the thread for the log directory with this index.
-fn run(shared: &Shared, replicas: &Weak<Replicas>, directory: usize) {
+/// The loop of the thread that looks for damaged records in the log directory with this index. Ends when the node stops.
+fn run_scrub_thread(state: &DirScrubState, replicas: &Weak<Replicas>, dir_index: usize) {
     env::thread::yield_to_others();
-    let mut wait = Duration::ZERO;
-    while shared.stop.wait(wait) {
+    let mut pause = Duration::ZERO;
+    while state.stop.wait(pause) {
         let Some(replicas) = replicas.upgrade() else { return };
-        let Some(storage) = replicas.log_dirs.online().get(directory) else { return };
-        wait = step(shared, &replicas, storage);
+        let Some(storage) = replicas.log_dirs.online().get(dir_index) else { return };
+        pause = scrub_step(state, &replicas, storage);
     }
 }
 
-/// Examines suspect segments, and checks the next partitions of the slow pass if one is due. Returns how long to wait.
-fn step(shared: &Shared, replicas: &Replicas, storage: &Arc<Storage>) -> Duration {
+/// One step of the search for damaged records in a log directory. Examines the segments in which a read has failed. Then verifies the next partitions of the periodic pass over all logs, if one is due. Returns how long to wait before the next step.
+fn scrub_step(state: &DirScrubState, replicas: &Replicas, storage: &Arc<Storage>) -> Duration {
     let config = replicas.node.config();
     let dir = &storage.dir;
-    let pace =
-        Throttle::new(&shared.stop, &replicas.node.env, dir, config.log_scrub_bytes_per_second);
-    examine_suspects(shared, replicas, dir);
+    let throttle =
+        Throttle::new(&state.stop, &replicas.node.env, dir, config.log_scrub_bytes_per_second);
+    examine_suspects(state, replicas, dir);
 
     let Some(interval) = config.log_scrub_interval_ms.map(Duration::from_millis) else {
-        return LOOKS_EVERY;
+        return POLL_INTERVAL;
     };
     if dir.fenced().is_some() {
-        return LOOKS_EVERY;
+        return POLL_INTERVAL;
     }
 
-    let up = replicas.node.env.clock.monotonic().saturating_sub(shared.started);
-    if up < BEGINS_AFTER.min(interval) || !shared.scrubber.wait(interval).is_zero() {
-        return LOOKS_EVERY;
+    let uptime = replicas.node.env.clock.monotonic().saturating_sub(state.started_at);
+    if uptime < STARTUP_DELAY.min(interval) || !state.scrubber.wait(interval).is_zero() {
+        return POLL_INTERVAL;
     }
 
     let topics = replicas.topics.topics();
-    let all = topics.iter().flat_map(|topic| topic.partitions());
-    let here = all.filter(|partition| Arc::ptr_eq(partition.storage(), storage));
+    let partitions = topics.iter().flat_map(|topic| topic.partitions());
+    let partitions_in_dir =
+        partitions.filter(|partition| Arc::ptr_eq(partition.storage(), storage));
     let key = |partition: &Arc<Partition>| (partition.id().topic_id.0, partition.id().index);
-    let chosen = shared.scrubber.upcoming(here, key, CHOSEN);
-    if chosen.is_empty() {
-        shared.scrubber.end();
-        return LOOKS_EVERY;
+    let next_partitions = state.scrubber.upcoming(partitions_in_dir, key, PARTITIONS_PER_STEP);
+    // The pass is complete.
+    if next_partitions.is_empty() {
+        state.scrubber.end();
+        return POLL_INTERVAL;
     }
 
-    for partition in chosen {
+    for partition in next_partitions {
         let id = partition.id();
-        match scrub(replicas, dir, &partition, &pace) {
-            Ok(done) => shared.scrubber.passed(id.topic_id.0, id.index, done),
+        match scrub_partition(replicas, dir, &partition, &throttle) {
+            Ok(report) => state.scrubber.passed(id.topic_id.0, id.index, report),
             Err(ScrubError::Stopped) => break,
             Err(ScrubError::Storage(error)) => {
                 // `Closed` means that the topic was deleted, or that the failure was already reported.
@@ -140,58 +151,62 @@ fn step(shared: &Shared, replicas: &Replicas, storage: &Arc<Storage>) -> Duratio
                         topic = %id.topic, partition = id.index, %error, "not checked for damage"
                     );
                 }
-                shared.scrubber.passed(id.topic_id.0, id.index, ScrubReport::default());
+                state.scrubber.passed(id.topic_id.0, id.index, ScrubReport::default());
             }
         }
-        examine_suspects(shared, replicas, dir);
+        examine_suspects(state, replicas, dir);
     }
     Duration::ZERO
 }
 
-/// Examines the segments in which reads met damage, and has it repaired. Readers wait for that, so
-/// the rate of the slow pass does not apply.
-fn examine_suspects(shared: &Shared, replicas: &Replicas, dir: &LogDir) {
-    if dir.examine_suspects(&Throttle::new(&shared.stop, &replicas.node.env, dir, f64::MAX)) > 0 {
+/// Examines the segments in which reads met damage, and requests its repair. Consumers wait for that, so the rate limit of the periodic scrub does not apply.
+fn examine_suspects(state: &DirScrubState, replicas: &Replicas, dir: &LogDir) {
+    if dir.examine_suspects(&Throttle::new(&state.stop, &replicas.node.env, dir, UNLIMITED_RATE))
+        > 0
+    {
         for partition in replicas.topics.topics().iter().flat_map(|topic| topic.partitions()) {
             if let Some(log) = partition.open_log() {
-                report(replicas, &partition, &log);
+                report_if_damaged(replicas, &partition, &log);
             }
         }
     }
 }
 
-fn report(replicas: &Replicas, partition: &Arc<Partition>, log: &log::Log) {
-    replicas.note_damage(partition, log);
+fn report_if_damaged(replicas: &Replicas, partition: &Arc<Partition>, log: &log::Log) {
+    replicas.record_damage_state(partition, log);
     if !log.damages().is_empty() {
         partition.report_damage();
     }
 }
 
-/// Checks all records of a partition. Closes the log again if it was closed before.
-fn scrub(
+/// Verifies all records of a partition, and reports any damage for repair. Closes the log again if it was closed before, and nobody has written to it meanwhile.
+fn scrub_partition(
     replicas: &Replicas,
     dir: &LogDir,
     partition: &Arc<Partition>,
-    pace: &dyn Pace,
+    throttle: &dyn Pace,
 ) -> Result<ScrubReport, ScrubError> {
-    let scrub = |log: &log::Log| log.scrub(pace).inspect(|_| report(replicas, partition, log));
+    let scrub_log = |log: &log::Log| {
+        log.scrub(throttle).inspect(|_| report_if_damaged(replicas, partition, log))
+    };
     if let Some(log) = partition.open_log() {
-        return scrub(&log);
+        return scrub_log(&log);
     }
 
     let id = partition.id();
-    let resting = dir.resting(id.topic_id.0, id.index);
-    if resting.is_some_and(|resting| resting.bytes == 0)
+    let closed_state = dir.resting(id.topic_id.0, id.index);
+    // An empty log need not be opened.
+    if closed_state.is_some_and(|closed_state| closed_state.bytes == 0)
         || dir.is_unused(&id.topic, id.topic_id.0, id.index)
     {
         return Ok(ScrubReport::default());
     }
 
     let log = partition.log()?;
-    let end = log.log_end();
-    let done = scrub(&log);
-    if log.log_end() == end {
+    let end_before = log.log_end();
+    let result = scrub_log(&log);
+    if log.log_end() == end_before {
         dir.rest_again(&log);
     }
-    done
+    result
 }

@@ -20,38 +20,44 @@ use replication::Partition;
 
 use crate::entries::Entry;
 use crate::error::{PartitionError, ReadRefusal};
-use crate::read::{Cache, Isolation, is_aborted, refusal};
-use crate::tiers;
+use crate::read::{Cache, Isolation, is_aborted, to_read_error};
+use crate::tiers::{self, reads::FirstBatch};
 
 /// A step ends once it has read this much, so that it holds its thread for milliseconds.
+#[deprecated = "RN:pub:7174337:STEP_BYTES:SEARCH_STEP_BYTES_MAX"]
 pub const STEP_BYTES: usize = 8 << 20;
 
 /// A step ends once its matches have this size.
-const FOUND_BYTES: usize = 1 << 20;
+const MATCH_BYTES_MAX: usize = 1 << 20;
 
 /// A step ends once it has this many matches, whatever the caller wants.
-const FOUND_MAX: usize = 4_096;
+const MATCHES_MAX: usize = 4_096;
 
 /// The size of a read where the index does not help.
-const READ_BYTES: usize = 64 << 10;
+const SCAN_READ_BYTES: usize = 64 << 10;
 
 /// A log can only be read forwards. So a scan reads windows, which grow until they have about this size.
-const WINDOW_BYTES: usize = 256 << 10;
+const WINDOW_TARGET_BYTES: usize = 256 << 10;
 
 /// The offsets in the first window.
-const WINDOW_MIN: i64 = 16;
+const FIRST_WINDOW_OFFSETS: i64 = 16;
 
-/// What to look for.
+/// A search of a partition for the records with a key or a header value.
+#[deprecated = "RN:pub:570162:Search:RecordSearch"]
 pub struct Search<'a> {
     /// The key or header value that the index is asked for. Without one, the search reads all records.
+    #[deprecated = "RN:pub:2574525:term:index_term"]
     pub term: Option<&'a [u8]>,
     /// An offset that may match although the index does not have the term for it.
+    #[deprecated = "RN:pub:1645714:also:extra_offset"]
     pub also: Option<Offset>,
     /// Decides about a record, given its offset and timestamp.
     pub matches: &'a dyn Fn(&Record<'_>, Offset, Timestamp) -> bool,
     /// The timestamps of the records.
+    #[deprecated = "RN:pub:7746623:times:timestamps"]
     pub times: RangeInclusive<i64>,
     /// The most matches to return.
+    #[deprecated = "RN:pub:3762428:count:limit"]
     pub count: usize,
     /// Whether the oldest or the newest matches come first.
     pub direction: Direction,
@@ -59,21 +65,23 @@ pub struct Search<'a> {
     pub isolation: Isolation,
 }
 
-/// The outcome of a step.
+/// The result of one step of a search, which reads a limited amount.
 #[derive(Debug, Default)]
+#[deprecated = "RN:pub:9162244:Step:SearchStep"]
 pub struct Step {
     /// The matches, in the order of the search.
     pub entries: Vec<Entry>,
-    /// The offsets that are left.
+    /// The offsets that are not searched yet.
+    #[deprecated = "RN:pub:794378:rest:remaining"]
     pub rest: Range<Offset>,
-    /// How much was read or unpacked.
+    /// How much was read or decompressed.
     pub read_bytes: usize,
-    found_bytes: usize,
+    match_bytes: usize,
 }
 
-/// The matches in some whole batches.
+/// The matches in some consecutive batches.
 #[derive(Default)]
-struct Window {
+struct ScanWindow {
     offsets: Range<Offset>,
     /// Only those that come first in the search, if there are too many.
     entries: VecDeque<Entry>,
@@ -81,7 +89,8 @@ struct Window {
 }
 
 impl Search<'_> {
-    /// Searches the beginning of `offsets`, or their end if it goes backwards. Waits for the disk, but not for the bucket.
+    /// Searches the beginning of `offsets` for matching records, or their end if the search goes backwards. Reads a limited amount, and returns the matches with the offsets that remain. Waits for the disk, but not for tiered storage.
+    #[deprecated = "RN:pub:3874679:step:search_step"]
     pub fn step(
         &self,
         downloads: &Cache,
@@ -90,7 +99,7 @@ impl Search<'_> {
     ) -> Result<Step, ReadRefusal> {
         loop {
             let local_start = partition.local_start();
-            let step = self.try_step(downloads, partition, offsets.clone())?;
+            let step = self.try_search_step(downloads, partition, offsets.clone())?;
             // Repeat the step if records have left the disk meanwhile, because the index has forgotten them.
             if partition.remote().is_none() || partition.local_start() == local_start {
                 return Ok(step);
@@ -98,15 +107,15 @@ impl Search<'_> {
         }
     }
 
-    /// One attempt of [`Search::step`]: scans the index's candidates among the local records, and all records in the bucket.
-    fn try_step(
+    /// One attempt at a step of the search of `offsets`. Among the local records, scans those that the key index names as candidates. In tiered storage, which has no index, scans all. Stops when the step has enough matches or has read its limit.
+    fn try_search_step(
         &self,
         downloads: &Cache,
         partition: &Arc<Partition>,
         offsets: Range<Offset>,
     ) -> Result<Step, ReadRefusal> {
-        let is_empty = partition.at_rest().is_some_and(|(start, end)| start >= end);
-        if is_empty && partition.knows_high_watermark() {
+        let is_empty_closed_log = partition.at_rest().is_some_and(|(start, end)| start >= end);
+        if is_empty_closed_log && partition.knows_high_watermark() {
             return Ok(Step::default());
         }
 
@@ -115,40 +124,46 @@ impl Search<'_> {
             return Err(ReadRefusal::Partition(PartitionError::EndUnknown));
         }
 
-        if self.isolation.is_in_doubt(&log) && partition.report_damage() {
+        if self.isolation.may_miss_markers(&log) && partition.report_damage() {
             return Err(ReadRefusal::Repairing);
         }
 
         let end = self.isolation.end(partition);
         let local_start = log.log_start();
-        let all = offsets.start.max(partition.start_beside(local_start))..offsets.end.min(end);
-        let mut step = Step { rest: all.clone(), ..Step::default() };
+        let searched_range =
+            offsets.start.max(partition.start_beside(local_start))..offsets.end.min(end);
+        let mut step = Step { rest: searched_range.clone(), ..Step::default() };
         let look_up =
             |term, offsets| log.look_up(term, &offsets, self.times.clone(), self.direction);
 
-        // The bucket has no index.
-        let local = all.start.max(local_start).min(all.end)..all.end;
+        // Tiered storage has no index.
+        let local_range =
+            searched_range.start.max(local_start).min(searched_range.end)..searched_range.end;
         // Each part is a range of offsets, and whether the index covers it.
-        let mut parts = vec![(all.start..local.start, false)];
-        match self.also.filter(|also| local.contains(also)) {
-            Some(also) => parts.extend([
-                (local.start..also, true),
-                (also..also.next(), false),
-                (also.next()..local.end, true),
+        let mut parts = vec![(searched_range.start..local_range.start, false)];
+        // The search's extra offset is scanned without the index, which may not list it.
+        match self.also.filter(|extra_offset| local_range.contains(extra_offset)) {
+            Some(extra_offset) => parts.extend([
+                (local_range.start..extra_offset, true),
+                (extra_offset..extra_offset.next(), false),
+                (extra_offset.next()..local_range.end, true),
             ]),
-            None => parts.push((local, true)),
+            None => parts.push((local_range, true)),
         }
 
-        let source = Source { downloads, partition, log: &log, end };
+        let source = ScanSource { downloads, partition, log: &log, end };
         let mut parts = parts.into_iter();
         while let Some((part, is_indexed)) = self.direction.next_of(&mut parts) {
             let term = if is_indexed { self.term } else { None };
-            let whole = term.is_none().then(|| part.clone());
-            let candidates = term.map(|it| look_up(it, part)).into_iter().flatten();
-            for candidate in candidates.chain(whole) {
-                match self.scan(source, &candidate, &mut step) {
+            let full_scan = term.is_none().then(|| part.clone());
+            let candidates = term.map(|term| look_up(term, part)).into_iter().flatten();
+            for candidate in candidates.chain(full_scan) {
+                match self.scan_range(source, &candidate, &mut step) {
                     Ok(true) => {}
-                    Err(ReadRefusal::Downloading(_)) if step.rest != all => return Ok(step),
+                    // Return the progress so far. The next step waits for the download.
+                    Err(ReadRefusal::Downloading(_)) if step.rest != searched_range => {
+                        return Ok(step);
+                    }
                     Err(error) if step.entries.is_empty() => return Err(error),
                     // The next step reports an error after these matches.
                     Ok(false) | Err(_) => return Ok(step),
@@ -158,90 +173,92 @@ impl Search<'_> {
         Ok(Step { rest: Range::default(), ..step })
     }
 
-    fn wanted(&self) -> usize {
-        self.count.clamp(1, FOUND_MAX)
+    fn match_limit(&self) -> usize {
+        self.count.clamp(1, MATCHES_MAX)
     }
 
-    /// Scans `range` window by window, adds its matches to `step`, and moves the step past it. Returns false if the step is full.
-    fn scan(
+    /// Scans `range` in windows of offsets, adds its matches to `step`, and moves the step past it. A window grows while it reads little, and shrinks otherwise. Returns false if the step has reached a limit before the end of the range.
+    fn scan_range(
         &self,
-        source: Source<'_>,
+        source: ScanSource<'_>,
         range: &Range<Offset>,
         step: &mut Step,
     ) -> Result<bool, ReadRefusal> {
-        let mut span = WINDOW_MIN;
+        let mut next_window_len = FIRST_WINDOW_OFFSETS;
         let mut read_bytes = step.read_bytes;
         loop {
-            let left = range.start.max(step.rest.start)..range.end.min(step.rest.end);
-            if left.is_empty() {
+            let unscanned = range.start.max(step.rest.start)..range.end.min(step.rest.end);
+            if unscanned.is_empty() {
                 return Ok(true);
             }
             if step.read_bytes >= STEP_BYTES {
                 return Ok(false);
             }
 
-            let span_now = span.min(left.end - left.start);
-            let asked = match self.direction {
-                Direction::Forward => left.start..left.start.plus(span_now),
-                Direction::Backward => left.end.plus(-span_now)..left.end,
+            let window_len = next_window_len.min(unscanned.end - unscanned.start);
+            let requested = match self.direction {
+                Direction::Forward => unscanned.start..unscanned.start.plus(window_len),
+                Direction::Backward => unscanned.end.plus(-window_len)..unscanned.end,
             };
-            let window = self.window(source, &asked, &step.rest)?;
+            let window = self.scan_window(source, &requested, &step.rest)?;
             read_bytes += window.read_bytes;
-            span = if window.read_bytes < WINDOW_BYTES {
-                span_now.saturating_mul(4)
+            next_window_len = if window.read_bytes < WINDOW_TARGET_BYTES {
+                window_len.saturating_mul(4)
             } else {
-                (span_now / 2).max(1)
+                (window_len / 2).max(1)
             };
 
-            if self.direction == Direction::Backward && window.offsets.end < asked.end {
+            if self.direction == Direction::Backward && window.offsets.end < requested.end {
                 // The records have become larger, so the window ended before the newest of them. Discard it, and retry with a smaller
                 // one.
-                span = (span_now / 16).max(1);
+                next_window_len = (window_len / 16).max(1);
                 continue;
             }
 
             step.read_bytes = read_bytes;
-            if !self.take(window, step) {
+            if !self.take_matches(window, step) {
                 return Ok(false);
             }
         }
     }
 
-    /// Adds a window's matches to `step`, and moves the step past them. Returns false if the step is full before the window's end.
-    fn take(&self, window: Window, step: &mut Step) -> bool {
-        let pass = |rest: &mut Range<Offset>, passed: Range<Offset>| match self.direction {
-            Direction::Forward => rest.start = passed.end,
-            Direction::Backward => rest.end = passed.start,
-        };
+    /// Moves the matches of a scanned window into `step`, in the order of the search, and removes the window's offsets from those that remain. Returns false if the step has reached its limit on matches before the window's end.
+    fn take_matches(&self, window: ScanWindow, step: &mut Step) -> bool {
+        let mark_searched =
+            |remaining: &mut Range<Offset>, searched: Range<Offset>| match self.direction {
+                Direction::Forward => remaining.start = searched.end,
+                Direction::Backward => remaining.end = searched.start,
+            };
         let mut entries = window.entries.into_iter();
         while let Some(entry) = self.direction.next_of(&mut entries) {
-            pass(&mut step.rest, entry.offset..entry.offset.next());
-            step.found_bytes += entry.bytes.len();
+            mark_searched(&mut step.rest, entry.offset..entry.offset.next());
+            step.match_bytes += entry.bytes.len();
             step.entries.push(entry);
-            if step.entries.len() >= self.wanted() || step.found_bytes >= FOUND_BYTES {
+            if step.entries.len() >= self.match_limit() || step.match_bytes >= MATCH_BYTES_MAX {
                 return false;
             }
         }
 
-        pass(&mut step.rest, window.offsets);
+        mark_searched(&mut step.rest, window.offsets);
         true
     }
 
-    /// Reads the batches that cover `asked`, or the first of them if they are large. Collects their matches anywhere in `rest`, so that
-    /// a batch with many records is read only once.
-    fn window(
+    /// Reads the batches that cover the offsets `requested`, or the first of them if they are large, from the local log or from tiered storage. Collects their matching records anywhere in `remaining`, so that a batch with many records is read only once. Skips transaction markers and the aborted records that the isolation level hides.
+    fn scan_window(
         &self,
-        source: Source<'_>,
-        asked: &Range<Offset>,
-        rest: &Range<Offset>,
-    ) -> Result<Window, ReadRefusal> {
-        let Source { downloads, partition, log, end } = source;
-        let storage = |error: &dyn Error| ReadRefusal::Storage(error.to_string());
-        let mut window = Window { offsets: asked.start..asked.start, ..Window::default() };
-        while window.offsets.end < asked.end && window.read_bytes < STEP_BYTES {
+        source: ScanSource<'_>,
+        requested: &Range<Offset>,
+        remaining: &Range<Offset>,
+    ) -> Result<ScanWindow, ReadRefusal> {
+        let ScanSource { downloads, partition, log, end } = source;
+        let storage_error = |error: &dyn Error| ReadRefusal::Storage(error.to_string());
+        let mut window =
+            ScanWindow { offsets: requested.start..requested.start, ..ScanWindow::default() };
+        while window.offsets.end < requested.end && window.read_bytes < STEP_BYTES {
             let from = window.offsets.end;
-            let bytes_max = if asked.end - from > 1 { READ_BYTES } else { 1 };
-            let (slice, remote) = match log.read(from, end, bytes_max, true) {
+            // For a single offset, one batch is enough. A read always returns its first batch.
+            let bytes_max = if requested.end - from > 1 { SCAN_READ_BYTES } else { 1 };
+            let (slice, remote_object) = match log.read(from, end, bytes_max, true) {
                 Ok(slice) => (slice, None),
                 Err(ReadError::OutOfRange { log_start, .. }) if from < log_start => {
                     let start = partition.start_beside(log_start);
@@ -250,47 +267,47 @@ impl Search<'_> {
                         window.offsets.end = start;
                         continue;
                     }
-                    let at_least_one = true;
-                    let (slice, object) = tiers::reads::read(
+                    let (slice, object) = tiers::reads::read_remote(
                         downloads,
                         partition,
                         from..end,
                         bytes_max,
-                        at_least_one,
+                        FirstBatch::AnySize,
                     )?;
                     (slice, Some(object))
                 }
                 Err(error) if partition.awaits_repair(&error) => {
                     return Err(ReadRefusal::Repairing);
                 }
-                Err(error) => return Err(refusal(&error)),
+                Err(error) => return Err(to_read_error(&error)),
             };
 
-            let mut aborted = match remote {
+            let mut aborted = match remote_object {
                 Some(object) => object.aborted(from, slice.next),
-                None => log.aborted(from, slice.next).map_err(|error| storage(&error))?,
+                None => log.aborted(from, slice.next).map_err(|error| storage_error(&error))?,
             };
-            aborted.retain(|transaction| self.isolation.excludes(transaction));
+            aborted.retain(|transaction| self.isolation.hides_aborted(transaction));
 
             aborted.sort_unstable_by_key(|aborted| (aborted.producer_id, aborted.last));
-            let stored = slice.load().map_err(|error| storage(&error))?;
-            let damaged = |error: &dyn Error| {
+            let batch_bytes = slice.load().map_err(|error| storage_error(&error))?;
+            let damage_error = |error: &dyn Error| {
                 ReadRefusal::Damaged(format!("a batch from offset {from} on: {error}"))
             };
 
             // Without a batch, compaction has left nothing up to the end.
-            window.offsets.end = if stored.is_empty() { asked.end } else { from };
-            for batch in batches(&stored) {
-                let batch = batch.map_err(|error| damaged(&error))?;
+            window.offsets.end = if batch_bytes.is_empty() { requested.end } else { from };
+            for batch in batches(&batch_bytes) {
+                let batch = batch.map_err(|error| damage_error(&error))?;
                 let header = batch.header;
                 window.read_bytes += batch.bytes.len();
                 if !header.attributes.is_control() && !is_aborted(&header, &aborted) {
-                    self.add(&batch, rest, &mut window).map_err(|error| damaged(&*error))?;
+                    self.collect_matches(&batch, remaining, &mut window)
+                        .map_err(|error| damage_error(&*error))?;
                 }
 
                 window.offsets.start = window.offsets.start.min(header.base_offset);
                 window.offsets.end = header.next_offset().max(from.next());
-                if window.offsets.end >= asked.end || window.read_bytes >= STEP_BYTES {
+                if window.offsets.end >= requested.end || window.read_bytes >= STEP_BYTES {
                     break;
                 }
             }
@@ -298,39 +315,41 @@ impl Search<'_> {
         Ok(window)
     }
 
-    /// Adds the matching records of a batch that lie in `rest` to `window`. Hidden records are left out.
-    fn add(
+    /// Adds the matching records of a batch whose offsets lie in `remaining` to `window`. Delayed records that still wait are left out. If there are too many matches, keeps those that come first in the search's direction.
+    fn collect_matches(
         &self,
         batch: &Batch<'_>,
-        rest: &Range<Offset>,
-        window: &mut Window,
+        remaining: &Range<Offset>,
+        window: &mut ScanWindow,
     ) -> Result<(), Box<dyn Error>> {
+        // Rewrite the batch without its hidden records, and search the result.
         if has_hidden(&batch.header) {
-            let (visible, unpacked) = reveal(batch, Offset::ZERO)?;
-            window.read_bytes += unpacked.saturating_sub(batch.bytes.len());
-            return batches(&visible).try_for_each(|batch| self.add(&batch?, rest, window));
+            let (visible_batches, decompressed_bytes) = reveal(batch, Offset::ZERO)?;
+            window.read_bytes += decompressed_bytes.saturating_sub(batch.bytes.len());
+            return batches(&visible_batches)
+                .try_for_each(|batch| self.collect_matches(&batch?, remaining, window));
         }
 
         batch.check_crc()?;
-        let section = batch.uncompressed_records(SECTION_BYTES_MAX)?;
-        window.read_bytes += section.len().saturating_sub(batch.bytes.len());
-        let mut records = batch.records(&section);
-        let mut before = &*section;
+        let record_bytes = batch.uncompressed_records(SECTION_BYTES_MAX)?;
+        window.read_bytes += record_bytes.len().saturating_sub(batch.bytes.len());
+        let mut records = batch.records(&record_bytes);
+        let mut unparsed = &*record_bytes;
         while let Some(record) = records.next() {
             let record = record?;
-            let after = records.rest();
-            let bytes = std::mem::replace(&mut before, after);
+            let after_record = records.rest();
+            let bytes = std::mem::replace(&mut unparsed, after_record);
             let offset = batch.header.base_offset.plus(record.offset_delta.into());
             let timestamp = record.timestamp(&batch.header);
 
-            if !rest.contains(&offset)
+            if !remaining.contains(&offset)
                 || !self.times.contains(&timestamp.0)
                 || !(self.matches)(&record, offset, timestamp)
             {
                 continue;
             }
 
-            if window.entries.len() >= self.wanted() {
+            if window.entries.len() >= self.match_limit() {
                 match self.direction {
                     Direction::Forward => break,
                     Direction::Backward => drop(window.entries.pop_front()),
@@ -338,7 +357,7 @@ impl Search<'_> {
             }
 
             // A copy, so that a small match does not keep a large batch in memory.
-            let bytes = Bytes::copy_from_slice(&bytes[..bytes.len() - after.len()]);
+            let bytes = Bytes::copy_from_slice(&bytes[..bytes.len() - after_record.len()]);
             window.entries.push_back(Entry { offset, timestamp, bytes });
         }
         Ok(())
@@ -347,7 +366,7 @@ impl Search<'_> {
 
 /// What a scan reads from.
 #[derive(Clone, Copy)]
-struct Source<'a> {
+struct ScanSource<'a> {
     downloads: &'a Cache,
     partition: &'a Arc<Partition>,
     log: &'a Log,

@@ -12,14 +12,14 @@ use replication::Partition;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{PartitionError, ReadRefusal};
-use crate::read::{BUCKET_WAIT, downloaded, refusal};
+use crate::read::{BUCKET_WAIT, downloaded, to_read_error};
 use crate::replicas::Replicas;
-use crate::tiers;
+use crate::tiers::{self, reads::FirstBatch};
 
-/// The size of one answer, unless its first batch is larger.
-const READ_BYTES: usize = 1 << 20;
+/// The size of one response, unless its first batch is larger.
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
-/// The last batch of the caller's copy.
+/// Identifies the last batch of a backup's copy of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastBatch {
     /// Its leader epoch.
@@ -31,6 +31,7 @@ pub struct LastBatch {
 impl LastBatch {
     /// The epoch and the checksum of the batch with this header.
     #[must_use]
+    #[deprecated = "RN:pub:3844741:of:from_header"]
     pub fn of(header: &BatchHeader) -> LastBatch {
         LastBatch { epoch: header.leader_epoch.0, crc: header.crc }
     }
@@ -39,9 +40,9 @@ impl LastBatch {
 /// Some batches, and the current offsets of their partition.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct StoredBatches {
-    /// Whether the log has lost the records before the offset that was asked for. There are no batches then.
+    /// Whether the log has lost the records before the requested offset. There are no batches then.
     pub has_diverged: bool,
-    /// The first offset. There are no batches if it lies after the offset that was asked for.
+    /// The first offset. There are no batches if it lies after the requested offset.
     pub start: i64,
     /// The high watermark.
     pub end: i64,
@@ -54,29 +55,34 @@ pub struct StoredBatches {
 }
 
 impl Replicas {
-    /// Refuses trims and begins no compaction for `time`, because a backup still needs the records.
-    pub fn hold_trims(&self, time: Duration) {
-        *self.trims_held_until.lock() = self.node.env.clock.monotonic() + time;
+    /// Rejects deletions of records and begins no compaction for `duration`, because a backup still needs the records.
+    #[deprecated = "RN:pub:3583227:hold_trims:block_deletions_for"]
+    pub fn hold_trims(&self, duration: Duration) {
+        *self.deletions_blocked_until.lock() = self.node.env.clock.monotonic() + duration;
     }
 
-    /// Whether this node refuses trims now.
+    /// Whether this node rejects deletions of records now, because a backup needs them.
     #[must_use]
+    #[deprecated = "RN:pub:9464575:holds_trims:are_deletions_blocked"]
     pub fn holds_trims(&self) -> bool {
-        self.node.env.clock.monotonic() < *self.trims_held_until.lock()
+        self.node.env.clock.monotonic() < *self.deletions_blocked_until.lock()
     }
 
     /// Records in the metadata that a backup is complete, and covers the cluster as it was at `time_ms`.
+    #[deprecated = "RN:pub:5415411:note_backup:record_backup"]
     pub async fn note_backup(&self, time_ms: i64) -> Result<(), String> {
-        tiers::submit(
+        tiers::submit_tier_change(
             &self.node,
             metadata::Tier::BackedUp(time_ms.min(self.node.env.clock.wall_ms())),
         )
         .await
     }
 
-    /// Reads stored batches from `from` on, as the leader. `last` is the final batch of the caller's copy. It is compared with the log
-    /// after a recovery, and always if the copy `is_old`, because the rollback of a disk to a snapshot leaves no trace.
+    /// Reads batches from `from` on for a backup, as the leader and exactly as they are stored. Then pauses as long as the disk's budget for background work demands.
+    ///
+    /// `last` is the final batch of the backup's copy. It is compared with the log if that may have been truncated since, and always if the copy `is_old`, because the rollback of a disk to a snapshot leaves no trace.
     #[env::boxed]
+    #[deprecated = "RN:pub:3490377:read_stored:read_for_backup"]
     pub async fn read_stored(
         &self,
         partition: &Arc<Partition>,
@@ -90,30 +96,32 @@ impl Replicas {
 
         let image = self.node.image();
         let id = partition.id();
-        let safety = image
+        let loss_history = image
             .topic_by_id(id.topic_id)
-            .and_then(|it| it.partition(id.index))
-            .map(|it| &it.safety);
-        let doubted = last.filter(|last| {
-            is_old || safety.is_none_or(|it| it.may_be_cut_after(LeaderEpoch(last.epoch)))
+            .and_then(|topic| topic.partition(id.index))
+            .map(|partition_image| &partition_image.safety);
+        let batch_to_verify = last.filter(|last| {
+            is_old
+                || loss_history
+                    .is_none_or(|history| history.may_be_cut_after(LeaderEpoch(last.epoch)))
         });
 
         let downloads = self.downloads.clone();
         let replica = partition.clone();
         let clock = self.node.env.clock.clone();
-        let reading = downloaded(&self.cold_reads, BUCKET_WAIT, move || {
-            let began = clock.monotonic();
-            let stored = read(&downloads, &replica, from, doubted)?;
+        let read_task = downloaded(&self.cold_reads, BUCKET_WAIT, move || {
+            let start_time = clock.monotonic();
+            let stored = read_stored_batches(&downloads, &replica, from, batch_to_verify)?;
             let now = clock.monotonic();
             let pause = replica.storage().dir.budget().pause_after(
                 stored.batches.len() as u64,
-                now.saturating_sub(began),
+                now.saturating_sub(start_time),
                 now,
             );
             Ok((stored, pause))
         });
 
-        let (stored, pause) = reading.await?;
+        let (stored, pause) = read_task.await?;
         if !pause.is_zero() {
             env::clock::sleep(pause).await;
         }
@@ -121,18 +129,20 @@ impl Replicas {
     }
 }
 
-/// Reads the batches from `from` on. With `doubted`, first checks that the batch before `from` is that one, and reports a divergence if
-/// not.
-fn read(
+/// Reads the committed batches from `from` on as they are stored, from the local log or tiered storage, for a backup. Skips damaged offsets that no replica can repair, and names them in the result.
+///
+/// With `batch_to_verify`, first checks that the batch before `from` is that one. If not, the log has diverged from the backup, and no batches are returned.
+fn read_stored_batches(
     downloads: &Cache,
     partition: &Arc<Partition>,
     from: Offset,
-    doubted: Option<LastBatch>,
+    batch_to_verify: Option<LastBatch>,
 ) -> Result<StoredBatches, ReadRefusal> {
-    let storage = |error: &dyn std::error::Error| ReadRefusal::Storage(error.to_string());
+    let storage_error = |error: &dyn std::error::Error| ReadRefusal::Storage(error.to_string());
+    // A closed log that has nothing to return need not be opened.
     if let Some((start, end)) =
         partition.at_rest().filter(|(start, end)| from == *end || start == end)
-        && doubted.is_none()
+        && batch_to_verify.is_none()
         && partition.knows_high_watermark()
     {
         return Ok(StoredBatches {
@@ -143,61 +153,73 @@ fn read(
         });
     }
 
-    let log = partition.log().map_err(|error| storage(&error))?;
+    let log = partition.log().map_err(|error| storage_error(&error))?;
     if !partition.knows_high_watermark() {
         return Err(PartitionError::EndUnknown.into());
     }
 
     let start = partition.log_start();
     let end = partition.high_watermark();
-    let batches_at = |at: Offset, bytes_max| {
-        let slice = match log.read(at, end, bytes_max, true) {
-            // The records were deleted meanwhile. The caller asks again, and learns the new start offset.
-            Err(ReadError::OutOfRange { .. }) if at < partition.log_start() => {
+    let batches_at = |offset: Offset, bytes_max| {
+        let slice = match log.read(offset, end, bytes_max, true) {
+            // The records were deleted meanwhile. The caller retries after this error, and learns the new start offset.
+            Err(ReadError::OutOfRange { .. }) if offset < partition.log_start() => {
                 return Err(PartitionError::EndUnknown.into());
             }
             Err(ReadError::OutOfRange { .. }) => {
-                tiers::reads::read(downloads, partition, at..end, bytes_max, true)?.0
+                tiers::reads::read_remote(
+                    downloads,
+                    partition,
+                    offset..end,
+                    bytes_max,
+                    FirstBatch::AnySize,
+                )?
+                .0
             }
             Err(error) if partition.awaits_repair(&error) => return Err(ReadRefusal::Repairing),
-            // The next attempt finds the range quarantined, and goes on behind it.
+            // The next attempt finds the range quarantined, and continues behind it.
             Err(error @ ReadError::Storage(_)) if error.is_damage() => {
                 return Err(ReadRefusal::Repairing);
             }
-            slice => slice.map_err(|error| refusal(&error))?,
+            slice => slice.map_err(|error| to_read_error(&error))?,
         };
-        slice.load().map_err(|error| storage(&error))
+        slice.load().map_err(|error| storage_error(&error))
     };
 
     // Two logs that have a batch with the same end, epoch and checksum are the same up to there.
-    let is_last = |it: BatchHeader| (it.next_offset(), Some(LastBatch::of(&it))) == (from, doubted);
-    let is_damaged = |offset| log.damages().iter().any(|it| (it.first..it.end).contains(&offset));
-    let has_diverged = match doubted {
+    let is_expected_batch = |header: BatchHeader| {
+        (header.next_offset(), Some(LastBatch::of(&header))) == (from, batch_to_verify)
+    };
+    let is_damaged =
+        |offset| log.damages().iter().any(|damage| (damage.first..damage.end).contains(&offset));
+    let has_diverged = match batch_to_verify {
         _ if from > end => true,
         None => false,
         // Without that batch, nothing shows that the log continues the copy.
         Some(_) if from <= start || is_damaged(from - 1) => true,
-        Some(_) => !BatchHeader::parse(&batches_at(from - 1, 1)?).is_ok_and(is_last),
+        Some(_) => !BatchHeader::parse(&batches_at(from - 1, 1)?).is_ok_and(is_expected_batch),
     };
-    let stored =
+    let empty_result =
         StoredBatches { has_diverged, start: start.0, end: end.0, ..StoredBatches::default() };
     if has_diverged || from < start {
-        return Ok(stored);
+        return Ok(empty_result);
     }
 
-    let mut intact = from;
+    let mut first_intact = from;
     for damage in log.damages() {
-        if (damage.first..damage.end).contains(&intact)
-            && log.read(intact, end, 0, true).is_err_and(|error| !partition.awaits_repair(&error))
+        if (damage.first..damage.end).contains(&first_intact)
+            && log
+                .read(first_intact, end, 0, true)
+                .is_err_and(|error| !partition.awaits_repair(&error))
         {
-            intact = damage.end.min(end);
+            first_intact = damage.end.min(end);
         }
     }
 
-    let damaged = (intact > from).then_some(from.0..intact.0);
-    let batches = batches_at(intact, READ_BYTES)?;
+    let damaged = (first_intact > from).then_some(from.0..first_intact.0);
+    let batches = batches_at(first_intact, RESPONSE_BYTES_MAX)?;
     // Computed after the batches are read, because the cleaner may have run just before that.
     let may_be_cleaned = log.config().cleanup.compact && from < log.active_segment();
     let compacted_end = if may_be_cleaned { partition.high_watermark().0 } else { 0 };
-    Ok(StoredBatches { compacted_end, damaged, batches, ..stored })
+    Ok(StoredBatches { compacted_end, damaged, batches, ..empty_result })
 }

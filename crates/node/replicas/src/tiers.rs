@@ -1,10 +1,10 @@
 //! Tiered storage: the leader of a partition moves its old records to the bucket (docs/design/tiers.md).
 //!
-//! Each round compares the logs with the metadata, and does what is missing. It remembers nothing that a new leader would need.
+//! Each iteration compares the logs with the metadata, and does what is missing. It remembers nothing that a new leader would need.
 //! [`uploads`] stores objects, [`retention`] moves the log start offset, and [`sweep`] deletes the objects below it, on the
-//! controller's node and after a grace period. [`reads`] serves readers, and [`check`] looks for lost objects. While
-//! `remote.storage.read.only` is set, a round changes nothing in the bucket or in the metadata. [`ahead`] pauses the deletions if
-//! another cluster has uploaded to the same folder, and [`location`] if a data directory runs in a new place.
+//! controller's node and after a grace period. [`reads`] serves consumers, and [`check_schema_ids`] looks for lost objects. While
+//! `remote.storage.read.only` is set, an iteration changes nothing in the bucket or in the metadata. [`ahead`] pauses the deletions if
+//! another cluster has uploaded under the same prefix, and [`location`] if a data directory runs on another host or path.
 //! [`marker`] keeps uploaded records on the disks while a replica has another bucket.
 //!
 //! Invariant: a segment is deleted only below the end that the metadata has, and an object only below the start there.
@@ -14,9 +14,9 @@ mod check;
 mod garbage;
 mod location;
 mod marker;
-pub(crate) mod notes;
 pub(crate) mod reads;
 mod retention;
+pub(crate) mod state;
 mod status;
 mod sweep;
 mod uploads;
@@ -35,97 +35,106 @@ use replication::{Partition, PartitionId};
 use tokio::sync::Semaphore;
 use uuid::Uuid;
 
-pub use self::notes::{Failure, Status};
-use self::notes::{JobState, Marker, SweepStatus};
+pub use self::state::{Failure, Status};
+use self::state::{JobState, MarkerState, SweepStatus};
 use crate::node::Node;
 use crate::observer::Observer;
 use crate::replicas::Replicas;
 
-/// Partitions that a round works on at the same time.
-const PARTITIONS_AT_ONCE: usize = 4;
+/// Partitions that an iteration works on at the same time.
+const CONCURRENT_PARTITIONS_MAX: usize = 4;
 /// The most objects that are uploaded at a time. Each takes twice its size in memory, because it is read back.
-const UPLOADS_AT_ONCE: usize = 6;
+const CONCURRENT_UPLOADS_MAX: usize = 6;
 
 /// The background work of tiered storage on one node.
 #[derive(Debug)]
 pub struct Tiers {
     replicas: Arc<Replicas>,
     observer: Arc<dyn Observer>,
-    uploads: Arc<Semaphore>,
+    upload_permits: Arc<Semaphore>,
     /// The monotonic time until which the uploads so far have used up their rate.
-    paid_until: Mutex<Duration>,
+    throttled_until: Mutex<Duration>,
     status: Mutex<Status>,
-    /// The outcome of the last round of deletions.
-    sweeping: Mutex<SweepStatus>,
+    /// The outcome of the last iteration that deletes objects.
+    sweep_status: Mutex<SweepStatus>,
 }
 
-/// A partition and its folder in the bucket.
+/// A partition and its prefix in the bucket.
 #[derive(Clone, Copy)]
-struct Place<'a> {
-    cluster: Uuid,
+struct PartitionPrefix<'a> {
+    /// The id that names the cluster's prefix.
+    cluster_prefix: Uuid,
     generation: Generation,
     partition: i32,
-    folder: &'a Folder,
+    prefix: &'a Folder,
 }
 
-/// The work on one partition in one round.
-struct Job {
+/// The tiered storage work on one partition in one iteration.
+struct TieringJob {
     partition: Arc<Partition>,
-    led: PartitionAtEpoch,
+    leader_partition: PartitionAtEpoch,
+    /// Which generation of the topic's objects the work is for. Each has its own prefix in the bucket.
     generation: u32,
-    notes: JobState,
-    /// Whether the round has left records that can be uploaded at once.
+    state: JobState,
+    /// Whether the iteration has left records that can be uploaded at once.
     has_more: bool,
 }
 
-/// Why a round has not done its work on a partition.
+/// What to do if the cluster has no prefix in the bucket yet.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum MissingPrefix {
+    Create,
+    Ignore,
+}
+
+/// Why an iteration has not done its work on a partition.
 #[derive(Debug, thiserror::Error)]
-enum RoundError {
+enum TieringError {
     #[error(transparent)]
     Bucket(#[from] BucketError),
     #[error("records cannot be read for their upload: {0}")]
     Log(String),
     #[error("a topic with delays uploads nothing until all its replicas are in sync")]
-    Held,
+    WaitingForReplicas,
     /// A transient failure: the partition has changed meanwhile, or the quorum is unavailable. Other parts of the node report that.
     #[error("{0}")]
     Transient(String),
 }
 
 impl Tiers {
-    /// Does nothing before [`Tiers::run`].
+    /// Creates the background work of tiered storage. It does nothing before [`Tiers::run`].
     #[must_use]
     pub fn new(replicas: Arc<Replicas>, observer: Arc<dyn Observer>) -> Tiers {
-        let uploads = Arc::new(Semaphore::new(UPLOADS_AT_ONCE));
+        let upload_permits = Arc::new(Semaphore::new(CONCURRENT_UPLOADS_MAX));
         Tiers {
             replicas,
             observer,
-            uploads,
-            paid_until: Mutex::default(),
+            upload_permits,
+            throttled_until: Mutex::default(),
             status: Mutex::default(),
-            sweeping: Mutex::default(),
+            sweep_status: Mutex::default(),
         }
     }
 
-    /// Runs rounds until the task is aborted. Without a bucket, it returns at once.
+    /// Uploads records to tiered storage and deletes expired objects there, until the task is aborted. Without a bucket, it returns at once.
     #[env::boxed]
     pub async fn run(self: Arc<Tiers>) {
         let Some(bucket) = self.replicas.downloads.bucket() else { return };
-        futures_util::future::join(self.run_sweeps(bucket), self.run_rounds(bucket)).await;
+        futures_util::future::join(self.run_sweep_loop(bucket), self.run_upload_loop(bucket)).await;
     }
 
-    /// Runs a round over all tiered partitions that this node leads, again and again. Pauses unless a partition has more to upload.
-    async fn run_rounds(&self, bucket: &Bucket) {
-        let mut notes = HashMap::new();
+    /// The upload loop of tiered storage: works on all tiered partitions that this node leads, and updates the health status. Sleeps between two iterations unless a partition has more to upload. Each partition's state is carried over to the next iteration.
+    async fn run_upload_loop(&self, bucket: &Bucket) {
+        let mut job_states = HashMap::new();
         loop {
-            let mut jobs = self.jobs(&mut notes);
-            let round_error = self.round(bucket, &mut jobs).await;
-            let has_more = jobs.iter().any(|it| it.has_more);
-            self.report(&jobs, round_error).await;
-            self.ask_for_markers(&jobs).await;
-            notes = jobs
+            let mut jobs = self.create_jobs(&mut job_states);
+            let worst_error = self.run_iteration(bucket, &mut jobs).await;
+            let has_more = jobs.iter().any(|job| job.has_more);
+            self.update_status(&jobs, worst_error).await;
+            self.refresh_follower_markers(&jobs).await;
+            job_states = jobs
                 .into_iter()
-                .map(|it| ((it.partition.id().clone(), it.generation), it.notes))
+                .map(|job| ((job.partition.id().clone(), job.generation), job.state))
                 .collect();
             self.replicas.downloads.forget_unused();
             if !has_more {
@@ -138,82 +147,108 @@ impl Tiers {
         &self.replicas.node
     }
 
-    fn may_write(&self) -> bool {
+    fn may_write_bucket(&self) -> bool {
         !self.node().config().remote.is_read_only
     }
 
-    /// A job for each tiered partition that this node leads, with the state that the last round left in `notes`.
-    fn jobs(&self, notes: &mut HashMap<(PartitionId, u32), JobState>) -> Vec<Job> {
+    /// Creates a job for each partition with tiered storage that this node leads. It gets the state that the last iteration has left for it in `job_states`, unless the topic's objects have begun a new generation.
+    fn create_jobs(
+        &self,
+        job_states: &mut HashMap<(PartitionId, u32), JobState>,
+    ) -> Vec<TieringJob> {
         let image = self.node().image();
         let mut jobs = Vec::new();
-        for topic in
-            self.replicas.topics.topics().iter().filter(|it| it.config().log.tiering.is_some())
+        for topic in self
+            .replicas
+            .topics
+            .topics()
+            .iter()
+            .filter(|topic| topic.config().log.tiering.is_some())
         {
-            let Some(generation) = image.topic_by_id(topic.id).map(|it| it.generation) else {
+            let Some(generation) =
+                image.topic_by_id(topic.id).map(|topic_image| topic_image.generation)
+            else {
                 continue;
             };
-            jobs.extend(topic.partitions().into_iter().filter(|it| it.is_leader()).map(
-                |partition| Job {
-                    led: led(&partition),
-                    notes: notes.remove(&(partition.id().clone(), generation)).unwrap_or_default(),
-                    generation,
-                    has_more: false,
-                    partition,
-                },
-            ));
+            jobs.extend(
+                topic.partitions().into_iter().filter(|partition| partition.is_leader()).map(
+                    |partition| TieringJob {
+                        leader_partition: partition_at_epoch(&partition),
+                        state: job_states
+                            .remove(&(partition.id().clone(), generation))
+                            .unwrap_or_default(),
+                        generation,
+                        has_more: false,
+                        partition,
+                    },
+                ),
+            );
         }
         jobs
     }
 
-    /// Measures the backlog of each job, and then does their work, a few at a time. Returns the worst error of the round.
-    async fn round(&self, bucket: &Bucket, jobs: &mut [Job]) -> Option<RoundError> {
-        let mut outcomes = Vec::new();
+    /// One iteration of tiered storage: measures how much each partition has to upload, and then works on the partitions, a few at a time. Returns the most serious error, if any.
+    async fn run_iteration(
+        &self,
+        bucket: &Bucket,
+        jobs: &mut [TieringJob],
+    ) -> Option<TieringError> {
+        let mut results = Vec::new();
         for job in &mut *jobs {
-            outcomes.push(self.measure(job).await);
+            results.push(self.measure_backlog(job).await);
         }
 
-        // The image has the read-only setting of a copied cluster before this node's configuration does, so wait until it is applied.
+        // The metadata has the read-only setting of a copied cluster before this node's configuration does, so wait until it is applied.
         self.node().catch_up().await;
-        let may_write = self.may_write();
-        outcomes.extend(self.sweeping.lock().failure.clone().map(|it| Err(it.into())));
-        match self.cluster_folder(bucket, may_write && !jobs.is_empty()).await {
-            Ok(Some(cluster)) => {
-                let steps = Vec::from_iter(jobs.iter_mut().map(|job| self.step(cluster, job)));
-                outcomes.extend(
-                    futures_util::stream::iter(steps)
-                        .buffer_unordered(PARTITIONS_AT_ONCE)
+        let may_write = self.may_write_bucket();
+        results.extend(self.sweep_status.lock().failure.clone().map(|error| Err(error.into())));
+        let if_missing = if may_write && !jobs.is_empty() {
+            MissingPrefix::Create
+        } else {
+            MissingPrefix::Ignore
+        };
+        match self.verify_cluster_prefix(bucket, if_missing).await {
+            Ok(Some(cluster_prefix)) => {
+                let tasks = Vec::from_iter(
+                    jobs.iter_mut().map(|job| self.process_partition(cluster_prefix, job)),
+                );
+                results.extend(
+                    futures_util::stream::iter(tasks)
+                        .buffer_unordered(CONCURRENT_PARTITIONS_MAX)
                         .collect::<Vec<_>>()
                         .await,
                 );
             }
-            Err(round_error) if may_write => {
+            Err(bucket_error) if may_write => {
+                // The bucket is unusable, but retention of the local segments does not need it.
                 for job in &*jobs {
-                    outcomes.push(self.retain_segments(job).await);
+                    results.push(self.apply_local_retention(job).await);
                 }
-                outcomes.push(Err(round_error));
+                results.push(Err(bucket_error));
             }
-            other => outcomes.push(other.map(drop)),
+            other => results.push(other.map(drop)),
         }
 
-        outcomes
+        // An error that is not transient takes precedence.
+        results
             .into_iter()
             .filter_map(Result::err)
-            .max_by_key(|it| !matches!(it, RoundError::Transient(_)))
+            .max_by_key(|error| !matches!(error, TieringError::Transient(_)))
     }
 
-    /// The id of the cluster's folder in the bucket, once its marker object shows that this node has the right bucket. If the cluster
-    /// has no folder yet, creates it with its marker if `is_wanted`, and otherwise returns `None`.
-    async fn cluster_folder(
+    /// Returns the id of the cluster's prefix in the bucket, after checking that the bucket has the cluster's marker object. Fails if it does not, because this node then has the wrong bucket. If the cluster has no prefix yet, either creates one with its marker or returns `None`, as `if_missing` says.
+    async fn verify_cluster_prefix(
         &self,
         bucket: &Bucket,
-        is_wanted: bool,
-    ) -> Result<Option<Uuid>, RoundError> {
+        if_missing: MissingPrefix,
+    ) -> Result<Option<Uuid>, TieringError> {
         let node = self.node();
-        if node.image().bucket_folder().is_none() && is_wanted {
+        if node.image().bucket_folder().is_none() && if_missing == MissingPrefix::Create {
             let id = Uuid::from_bytes(node.env.random.id());
             bucket.put_verified(&marker_of(&id.to_string()), Bytes::new()).await?;
-            submit(node, Tier::Claim(id)).await.map_err(RoundError::Transient)?;
-            if node.image().bucket_folder().is_some_and(|it| it != id) {
+            submit_tier_change(node, Tier::Claim(id)).await.map_err(TieringError::Transient)?;
+            // Another node has registered its prefix first.
+            if node.image().bucket_folder().is_some_and(|chosen_id| chosen_id != id) {
                 bucket.delete(&[marker_of(&id.to_string())]).await?;
             }
         }
@@ -221,7 +256,7 @@ impl Tiers {
         let Some(id) = node.image().bucket_folder() else { return Ok(None) };
         match bucket.get(&marker_of(&id.to_string()), MARKER_BYTES_MAX).await {
             Err(BucketError::Missing(marker)) => {
-                self.note_marker(Marker::Missing);
+                self.record_local_marker(MarkerState::Missing);
                 let reason = format!(
                     "it lacks {marker}, so it is not the bucket that this cluster has used; compare remote.storage.url on all nodes"
                 );
@@ -229,94 +264,119 @@ impl Tiers {
             }
             Err(error) => Err(error.into()),
             Ok(_) => {
-                self.note_marker(Marker::Found);
+                self.record_local_marker(MarkerState::Found);
                 Ok(Some(id))
             }
         }
     }
 
-    /// Does one round's work on a partition: repairs its manifest, applies retention, uploads, and looks for lost objects.
+    /// Does one iteration of tiered storage for a partition: rebuilds its manifest (the list of its objects) if that is lost, applies retention, uploads records, and looks for lost objects.
     #[env::boxed]
-    async fn step(&self, cluster: Uuid, job: &mut Job) -> Result<(), RoundError> {
-        let generation = Generation { topic: job.led.topic, number: job.generation };
-        let name = format!("{}/{}", folder_of(cluster, generation), job.led.partition);
-        let folder = self.replicas.downloads.folder(&name)?;
-        if !self.may_write() {
-            // Another cluster may upload meanwhile.
-            job.notes.has_compared = false;
-            return self.repair_in_memory(job, &folder).await;
+    async fn process_partition(
+        &self,
+        cluster_prefix: Uuid,
+        job: &mut TieringJob,
+    ) -> Result<(), TieringError> {
+        let generation = Generation { topic: job.leader_partition.topic, number: job.generation };
+        let prefix_name = format!(
+            "{}/{}",
+            topic_prefix(cluster_prefix, generation),
+            job.leader_partition.partition
+        );
+        let prefix = self.replicas.downloads.folder(&prefix_name)?;
+        if !self.may_write_bucket() {
+            // Another cluster may upload meanwhile, so look for unknown uploads again once this one may write.
+            job.state.has_checked_unknown_uploads = false;
+            return self.repair_manifest_in_memory(job, &prefix).await;
         }
 
-        let place = Place { cluster, generation, partition: job.led.partition, folder: &folder };
-        let repaired = match self.compare_once(job, place).await {
-            Ok(()) => self.repair(job, &folder).await,
+        let partition_prefix = PartitionPrefix {
+            cluster_prefix,
+            generation,
+            partition: job.leader_partition.partition,
+            prefix: &prefix,
+        };
+        let repair_result = match self.check_unknown_uploads_once(job, partition_prefix).await {
+            Ok(()) => self.repair_manifest(job, &prefix).await,
             failed => failed,
         };
-        // Retention frees room, so it also runs if the bucket takes nothing.
-        let retained = self.retain_objects(job, &folder).await.and(self.retain_segments(job).await);
-        repaired?;
-        job.has_more = match self.upload(job, &folder).await {
+        // Retention frees space, so it also runs if the bucket accepts nothing.
+        let retention_result = self
+            .apply_remote_retention(job, &prefix)
+            .await
+            .and(self.apply_local_retention(job).await);
+        repair_result?;
+        job.has_more = match self.upload_backlog(job, &prefix).await {
             // The next leader deletes what this one has stored too late.
-            Err(error) if self.node().may_be_deposed() || led(&job.partition) != job.led => {
-                return Err(RoundError::Transient(error.to_string()));
+            Err(error)
+                if self.node().may_be_deposed()
+                    || partition_at_epoch(&job.partition) != job.leader_partition =>
+            {
+                return Err(TieringError::Transient(error.to_string()));
             }
-            outcome => outcome?,
+            result => result?,
         };
-        retained.and(self.check(job, &folder).await)
+        retention_result.and(self.check_for_lost_objects(job, &prefix).await)
     }
 
-    /// Stores `remote` in the metadata as the partition's new state in the bucket, provided that `previous` is still the current one.
-    async fn commit(
+    /// Commits `remote` to the metadata as the partition's new state in tiered storage, provided that `previous` is still the current one.
+    async fn commit_remote_state(
         &self,
-        job: &Job,
+        job: &TieringJob,
         previous: Option<&Remote>,
         remote: Remote,
-    ) -> Result<(), RoundError> {
-        let of = job.led;
+    ) -> Result<(), TieringError> {
+        let leader_partition = job.leader_partition;
         let generation = job.generation;
-        let previous = previous.map(|it| it.revision);
-        submit(self.node(), Tier::Commit { of, generation, previous, remote: Box::new(remote) })
-            .await
-            .map_err(RoundError::Transient)
+        let previous = previous.map(|remote_log| remote_log.revision);
+        submit_tier_change(
+            self.node(),
+            Tier::Commit { of: leader_partition, generation, previous, remote: Box::new(remote) },
+        )
+        .await
+        .map_err(TieringError::Transient)
     }
 
-    /// Runs `work` with a partition's log, on a thread that may wait for the disk.
+    /// Runs `work` with a partition's log, on a thread that may wait for the disk. Its failure counts as transient if the leader epoch has changed or the log was closed meanwhile.
     async fn with_log<T: Send + 'static>(
         &self,
-        job: &Job,
+        job: &TieringJob,
         work: impl FnOnce(
             &Arc<Partition>,
             &log::Log,
         ) -> Result<T, Box<dyn std::error::Error + Send + Sync>>
         + Send
         + 'static,
-    ) -> Result<T, RoundError> {
+    ) -> Result<T, TieringError> {
         let partition = job.partition.clone();
         // Prefer `open_log`, which does not count as a use of the log and so does not keep it open.
-        let working = self.replicas.cold_reads.run(move || {
+        let task = self.replicas.cold_reads.run(move || {
             work(&partition, &*partition.open_log().map_or_else(|| partition.log(), Ok)?)
         });
-        match working.await.map_err(|error| RoundError::Transient(error.to_string()))? {
-            Err(error) if led(&job.partition) != job.led || job.partition.open_log().is_none() => {
-                Err(RoundError::Transient(error.to_string()))
+        match task.await.map_err(|error| TieringError::Transient(error.to_string()))? {
+            Err(error)
+                if partition_at_epoch(&job.partition) != job.leader_partition
+                    || job.partition.open_log().is_none() =>
+            {
+                Err(TieringError::Transient(error.to_string()))
             }
-            outcome => outcome.map_err(|error| RoundError::Log(error.to_string())),
+            result => result.map_err(|error| TieringError::Log(error.to_string())),
         }
     }
 }
 
-/// The name of the folder with a topic's partitions.
-fn folder_of(cluster: Uuid, generation: Generation) -> String {
-    format!("{cluster}/{}-{}", generation.topic.0, generation.number)
+/// The prefix in the bucket of one generation of a topic's objects.
+fn topic_prefix(cluster_prefix: Uuid, generation: Generation) -> String {
+    format!("{cluster_prefix}/{}-{}", generation.topic.0, generation.number)
 }
 
-/// The name of a manifest's folder, if a partition has one.
-fn folder_name(remote: &Remote) -> Option<&str> {
+/// The prefix in the bucket of a partition's manifest, if it has one.
+fn manifest_prefix(remote: &Remote) -> Option<&str> {
     remote.manifest.as_deref().map(Folder::name_of)
 }
 
 /// Identifies a partition in its current leader epoch.
-pub(crate) fn led(partition: &Partition) -> PartitionAtEpoch {
+pub(crate) fn partition_at_epoch(partition: &Partition) -> PartitionAtEpoch {
     let id = partition.id();
     PartitionAtEpoch {
         topic: id.topic_id,
@@ -326,9 +386,9 @@ pub(crate) fn led(partition: &Partition) -> PartitionAtEpoch {
 }
 
 /// Submits a change of tiered storage to the controller, and returns once this node has applied it.
-pub(crate) async fn submit(node: &Node, tier: Tier) -> Result<(), String> {
-    match node.submit(Operation::Tier(tier)).await.map_err(|error| error.to_string())? {
-        Outcome::Noted(outcome) => outcome.map_err(|refusal| refusal.to_string()),
+pub(crate) async fn submit_tier_change(node: &Node, change: Tier) -> Result<(), String> {
+    match node.submit(Operation::Tier(change)).await.map_err(|error| error.to_string())? {
+        Outcome::Noted(result) => result.map_err(|rejection| rejection.to_string()),
         other => Err(format!("the metadata quorum has answered {other:?}")),
     }
 }

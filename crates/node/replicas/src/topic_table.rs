@@ -27,13 +27,13 @@ pub enum TopicRef<'a> {
 /// All topics of the cluster, with the partitions that this broker has.
 #[derive(Debug, Default)]
 pub struct TopicTable {
-    maps: RwLock<Maps>,
+    maps: RwLock<TopicMaps>,
     /// See [`TopicTable::may_demand_schemas`].
     may_demand_schemas: AtomicBool,
 }
 
 #[derive(Debug, Default)]
-struct Maps {
+struct TopicMaps {
     by_name: HashMap<Arc<str>, Arc<Topic>>,
     by_id: HashMap<TopicId, Arc<Topic>>,
 }
@@ -48,8 +48,8 @@ pub struct Topic {
     /// Whether it belongs to the broker and not to a user.
     pub internal: bool,
     config: ArcSwap<TopicConfig>,
-    /// Whether the settings of its logs have changed since the last upkeep, so that closed logs have to be looked at.
-    due: AtomicBool,
+    /// Whether the settings of its logs have changed since the last log maintenance, so that closed logs have to be looked at.
+    needs_maintenance: AtomicBool,
     partitions: ArcSwap<Vec<ReplicaLocation>>,
 }
 
@@ -57,7 +57,7 @@ pub struct Topic {
 #[derive(Clone, Debug)]
 pub(crate) enum ReplicaLocation {
     /// It has a replica, as leader or follower.
-    Here(Arc<Partition>),
+    Local(Arc<Partition>),
     /// It has a replica in a log directory that could not be opened.
     Offline,
     /// Only other brokers have replicas.
@@ -67,7 +67,7 @@ pub(crate) enum ReplicaLocation {
 impl ReplicaLocation {
     pub(crate) fn partition(&self) -> Option<&Arc<Partition>> {
         match self {
-            ReplicaLocation::Here(partition) => Some(partition),
+            ReplicaLocation::Local(partition) => Some(partition),
             ReplicaLocation::Offline | ReplicaLocation::Elsewhere => None,
         }
     }
@@ -90,36 +90,37 @@ impl TopicTable {
         self.maps.read().by_id.values().cloned().collect()
     }
 
-    /// Whether any topic has demanded schemas since the start. Until then, a producer pays nothing for that check.
+    /// Whether any topic has required a check of schemas or MQTT keys since the start. Until then, a producer pays nothing for that check.
     #[must_use]
     pub fn may_demand_schemas(&self) -> bool {
         self.may_demand_schemas.load(Ordering::Acquire)
     }
 
     /// Switches the producers' schema check on if `config` needs it. To be called before a topic gets these settings.
-    pub(crate) fn expect(&self, config: &TopicConfig) {
+    pub(crate) fn enable_schema_check_for_topic(&self, config: &TopicConfig) {
         self.may_demand_schemas
             .fetch_or(config.demands_key_schema || config.demands_value_schema, Ordering::AcqRel);
     }
 
     /// Switches the producers' schema check on if the broker's MQTT rules need it. To be called before the broker gets these settings.
-    pub(crate) fn expect_of_broker(&self, config: &config::BrokerConfig) {
+    pub(crate) fn enable_schema_check_for_broker(&self, config: &config::BrokerConfig) {
         self.may_demand_schemas
-            .fetch_or(crate::foreign_names::are_possible(config), Ordering::AcqRel);
+            .fetch_or(crate::mqtt_key_check::is_check_needed(config), Ordering::AcqRel);
     }
 
     pub(crate) fn insert(&self, topic: Arc<Topic>) {
-        self.expect(&topic.config());
+        self.enable_schema_check_for_topic(&topic.config());
         let mut maps = self.maps.write();
         maps.by_id.insert(topic.id, topic.clone());
         maps.by_name.insert(topic.name.clone(), topic);
     }
 
+    /// Removes the topic with this id from the table, and returns it.
     pub(crate) fn remove(&self, id: TopicId) -> Option<Arc<Topic>> {
         let mut maps = self.maps.write();
         let topic = maps.by_id.remove(&id)?;
         // A new topic may have taken the name meanwhile.
-        if maps.by_name.get(&topic.name).is_some_and(|named| named.id == id) {
+        if maps.by_name.get(&topic.name).is_some_and(|topic_with_name| topic_with_name.id == id) {
             maps.by_name.remove(&topic.name);
         }
         Some(topic)
@@ -127,6 +128,7 @@ impl TopicTable {
 }
 
 impl Topic {
+    /// Creates the broker's view of a topic. `partitions` says for each partition index whether this broker has a replica.
     pub(crate) fn new(
         id: TopicId,
         name: Arc<str>,
@@ -136,17 +138,18 @@ impl Topic {
     ) -> Topic {
         let config = ArcSwap::from_pointee(config);
         let partitions = ArcSwap::from_pointee(partitions);
-        Topic { id, name, internal, config, due: AtomicBool::new(false), partitions }
+        Topic { id, name, internal, config, needs_maintenance: AtomicBool::new(false), partitions }
     }
 
-    /// A partition that this broker leads.
+    /// The partition with this index, if this broker leads it. Otherwise the error says why it cannot serve the partition.
+    #[deprecated = "RN:pub:300127:partition:leader_partition"]
     pub fn partition(&self, index: i32) -> Result<Arc<Partition>, PartitionError> {
         let partitions = self.partitions.load();
         match usize::try_from(index).ok().and_then(|index| partitions.get(index)) {
-            Some(ReplicaLocation::Here(partition)) if partition.is_leader() => {
+            Some(ReplicaLocation::Local(partition)) if partition.is_leader() => {
                 Ok(partition.clone())
             }
-            Some(ReplicaLocation::Here(_) | ReplicaLocation::Elsewhere) => {
+            Some(ReplicaLocation::Local(_) | ReplicaLocation::Elsewhere) => {
                 Err(PartitionError::NotLeader)
             }
             Some(ReplicaLocation::Offline) => Err(PartitionError::Offline),
@@ -161,8 +164,9 @@ impl Topic {
         partitions.get(usize::try_from(index).ok()?)?.partition().cloned()
     }
 
-    /// Every partition of which this broker has a replica, by number.
+    /// Every partition of which this broker has a replica, by index.
     #[must_use]
+    #[deprecated = "RN:pub:4809970:partitions:local_partitions"]
     pub fn partitions(&self) -> Vec<Arc<Partition>> {
         self.partitions.load().iter().filter_map(ReplicaLocation::partition).cloned().collect()
     }
@@ -184,35 +188,39 @@ impl Topic {
         self.config.load_full()
     }
 
-    /// Applies new settings to the topic and its partitions. `factor` gives the number of replicas of a partition.
-    pub(crate) fn set_config(&self, config: TopicConfig, factor: impl Fn(i32) -> usize) {
-        let has_changed = self.config().log != config.log;
-        let log = Arc::new(config.log.clone());
+    /// Applies new settings to the topic and its local partitions, and marks it for log maintenance if the log settings have changed. `replication_factor` gives the number of replicas of a partition.
+    pub(crate) fn set_config(
+        &self,
+        config: TopicConfig,
+        replication_factor: impl Fn(i32) -> usize,
+    ) {
+        let has_log_config_changed = self.config().log != config.log;
+        let log_config = Arc::new(config.log.clone());
         for partition in self.partitions() {
-            partition.set_config(log.clone());
-            partition.set_min_in_sync(config.min_in_sync(factor(partition.id().index)));
+            partition.set_config(log_config.clone());
+            partition.set_min_in_sync(config.min_in_sync(replication_factor(partition.id().index)));
             partition.set_unclean_allowed(config.unclean_leader_election_enable);
             partition.set_delays_delivery(config.delivery_delay);
         }
 
         self.config.store(Arc::new(config));
-        if has_changed {
-            // Set after the new settings are stored, so that upkeep sees them.
-            self.due.store(true, Ordering::Release);
+        if has_log_config_changed {
+            // Set after the new settings are stored, so that log maintenance sees them.
+            self.needs_maintenance.store(true, Ordering::Release);
         }
     }
 
-    /// Whether upkeep has to apply changed settings to its logs.
-    pub(crate) fn is_due(&self) -> bool {
-        self.due.load(Ordering::Acquire)
+    /// Whether log maintenance has to apply changed settings to its logs.
+    pub(crate) fn needs_maintenance(&self) -> bool {
+        self.needs_maintenance.load(Ordering::Acquire)
     }
 
-    /// Returns whether its logs are due for upkeep, and resets that.
-    pub(crate) fn take_due(&self) -> bool {
-        self.due.swap(false, Ordering::AcqRel)
+    /// Returns whether log maintenance has to apply changed settings to its logs, and resets that.
+    pub(crate) fn take_needs_maintenance(&self) -> bool {
+        self.needs_maintenance.swap(false, Ordering::AcqRel)
     }
 
-    pub(crate) fn set_partitions(&self, partitions: Vec<ReplicaLocation>) {
+    pub(crate) fn set_locations(&self, partitions: Vec<ReplicaLocation>) {
         self.partitions.store(Arc::new(partitions));
     }
 }

@@ -32,7 +32,7 @@ pub fn is_internal(name: &str) -> bool {
     InternalTopic::named(name).is_some()
 }
 
-/// A topic to create, as a client asks for it.
+/// A topic to create, as a client requests it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CreateTopic {
     /// Its name.
@@ -60,9 +60,11 @@ pub struct GrowTopic {
 
 /// Why a topic was not created, grown or deleted.
 #[derive(Debug, thiserror::Error)]
+#[deprecated = "RN:pub:1120889:TopicRefusal:TopicError"]
 pub enum TopicRefusal {
-    /// The controller refused.
+    /// The controller has rejected the change.
     #[error(transparent)]
+    #[deprecated = "RN:pub:2926332:Declined:Rejected"]
     Declined(#[from] Refusal),
     /// A setting is wrong.
     #[error(transparent)]
@@ -70,7 +72,7 @@ pub enum TopicRefusal {
     /// `delete.topic.enable` is off.
     #[error("Topic deletion is disabled.")]
     DeletionDisabled,
-    /// The quorum does not answer.
+    /// The quorum does not respond.
     #[error(transparent)]
     Unavailable(#[from] QuorumUnavailable),
 }
@@ -80,62 +82,62 @@ impl Replicas {
     /// the largest packet.
     pub async fn create_mqtt_topic(&self, name: &str) -> Vec<Result<CreatedTopic, TopicRefusal>> {
         let config = self.node.config();
-        let usual = config.topic_defaults.log.max_message_bytes;
-        let limit = config.mqtt.raised_batch_bytes().filter(|bytes| *bytes > usual);
+        let default_limit = config.topic_defaults.log.max_message_bytes;
+        let limit = config.mqtt.raised_batch_bytes().filter(|bytes| *bytes > default_limit);
         let limit = limit.map(|bytes| ("max.message.bytes".to_owned(), bytes.to_string()));
-        let new = CreateTopic {
+        let new_topic = CreateTopic {
             name: name.to_owned(),
             partitions: Some(1),
             configs: limit.into_iter().collect(),
             ..CreateTopic::default()
         };
-        self.create_topics(vec![new], &Intent::Apply).await
+        self.create_topics(vec![new_topic], &Intent::Apply).await
     }
 
-    /// Creates topics independently of each other. The answers are in order.
+    /// Creates topics independently of each other: checks each name and its settings, and submits the valid ones to the controller together. Returns a result for each topic, in order.
     #[env::boxed]
     pub async fn create_topics(
         &self,
         topics: Vec<CreateTopic>,
-        intent: &Intent,
+        mode: &Intent,
     ) -> Vec<Result<CreatedTopic, TopicRefusal>> {
-        let mut answers: Vec<Option<Result<CreatedTopic, TopicRefusal>>> = Vec::new();
-        let mut asked = Vec::new();
+        let mut local_results: Vec<Option<Result<CreatedTopic, TopicRefusal>>> = Vec::new();
+        let mut valid_topics = Vec::new();
         for topic in topics {
-            let checked = match self.check_new_name(&topic.name) {
+            let check_result = match self.check_new_name(&topic.name) {
                 Ok(()) => self.new_topic(topic).map_err(TopicRefusal::from),
-                Err(refusal) => Err(refusal.into()),
+                Err(rejection) => Err(rejection.into()),
             };
-            match checked {
+            match check_result {
                 Ok(topic) => {
-                    asked.push(topic);
-                    answers.push(None);
+                    valid_topics.push(topic);
+                    // `None` stands for the controller's result.
+                    local_results.push(None);
                 }
-                Err(refusal) => answers.push(Some(Err(refusal))),
+                Err(rejection) => local_results.push(Some(Err(rejection))),
             }
         }
 
-        let decided = if asked.is_empty() {
+        let controller_results = if valid_topics.is_empty() {
             Ok(Vec::new())
         } else {
             match self
                 .node
-                .submit(intent.wrap(Operation::CreateTopics {
-                    topics: asked,
-                    directories: self.log_dirs.loads(),
+                .submit(mode.wrap(Operation::CreateTopics {
+                    topics: valid_topics,
+                    directories: self.log_dirs.directory_loads(),
                 }))
                 .await
             {
-                Ok(Outcome::TopicsCreated(decided)) => Ok(decided),
+                Ok(Outcome::TopicsCreated(controller_results)) => Ok(controller_results),
                 Ok(other) => Err(QuorumUnavailable(format!("answered {other:?}"))),
                 Err(error) => Err(error),
             }
         };
-        merge(answers, decided)
+        merge_results(local_results, controller_results)
     }
 
-    /// Checks that the name is valid and not taken, whatever the topic's settings are: a client that creates a topic to make sure that
-    /// it exists looks for this refusal alone.
+    /// Checks that a topic name is valid and not taken. That comes before the check of the settings, because a client that creates a topic to make sure that it exists looks for this error alone.
     pub fn check_new_name(&self, name: &str) -> Result<(), Refusal> {
         check_topic_name(name)?;
         match self.node.image().topic(name) {
@@ -144,37 +146,35 @@ impl Replicas {
         }
     }
 
-    /// Creates a topic because somebody asked for it: an internal one with the settings that its
-    /// coordinator needs, any other with the defaults.
+    /// Creates a topic on its first use: an internal one with the settings that its coordinator needs, any other with the defaults.
     #[env::boxed]
     pub async fn auto_create(&self, name: &str) -> Result<CreatedTopic, TopicRefusal> {
         match self.auto_create_all(&[name.to_owned()]).await.pop() {
-            Some(answer) => answer,
+            Some(result) => result,
             None => Err(QuorumUnavailable("no answer".into()).into()),
         }
     }
 
-    /// Like [`Replicas::auto_create`], for several topics. The answers are in the order of the names.
+    /// Like [`Replicas::auto_create`], for several topics. The results are in the order of the names.
     #[env::boxed]
     pub async fn auto_create_all(
         &self,
         names: &[String],
     ) -> Vec<Result<CreatedTopic, TopicRefusal>> {
-        let topics = names.iter().map(|name| self.topic_on_demand(name)).collect();
+        let topics = names.iter().map(|name| self.auto_create_request(name)).collect();
         self.create_topics(topics, &Intent::Apply).await
     }
 
-    /// Describes a topic that is created on demand. An internal topic gets its sizes from the broker's settings, and its other settings
-    /// from its [`InternalTopic`].
-    fn topic_on_demand(&self, name: &str) -> CreateTopic {
+    /// Describes a topic that is created on its first use. An internal topic gets its partition count and segment size from the broker's settings. Any other topic gets the defaults.
+    fn auto_create_request(&self, name: &str) -> CreateTopic {
         let config = self.node.config();
         let (partitions, configs) = match name {
             OFFSETS_TOPIC => (
                 config.offsets_topic_num_partitions,
                 vec![("segment.bytes", config.offsets_topic_segment_bytes.to_string())],
             ),
-            TRANSACTION_STATE_TOPIC => sizes(config.transaction_state_topic),
-            SHARE_STATE_TOPIC => sizes(config.share_state_topic),
+            TRANSACTION_STATE_TOPIC => state_topic_settings(config.transaction_state_topic),
+            SHARE_STATE_TOPIC => state_topic_settings(config.share_state_topic),
             SESSIONS_TOPIC => (config.mqtt.state_partitions, Vec::new()),
             ACTORS_TOPIC => (config.nats.actor_partitions, Vec::new()),
             NOTIFY_TOPIC => (config.notify.partitions, Vec::new()),
@@ -189,7 +189,8 @@ impl Replicas {
         }
     }
 
-    /// Checks the settings of a topic, and fills in the defaults.
+    /// Turns a client's request for a topic into what the controller needs: validates its settings, and fills in the default partition count and replication factor. Settings of Kafka that have no effect here are logged, and those of another release are left out.
+    #[deprecated = "RN:pub:54567:new_topic:resolve_new_topic"]
     pub fn new_topic(&self, topic: CreateTopic) -> Result<NewTopic, ConfigError> {
         let config = self.node.config();
         let mut configs = BTreeMap::new();
@@ -206,120 +207,132 @@ impl Replicas {
         }
 
         // The controller adds these too. The check below needs them now.
-        if let Some(row) = InternalTopic::named(&topic.name) {
-            row.complete(&mut configs);
+        if let Some(internal_topic) = InternalTopic::named(&topic.name) {
+            internal_topic.complete(&mut configs);
         }
 
         TopicConfig::resolve(&config, &configs)?;
         let internal = is_internal(&topic.name);
         let default_factor = if internal { None } else { config.default_replication_factor };
-        let factor = topic.replication_factor.or(default_factor);
-        let fixed_factor = factor.is_some() || !topic.assignments.is_empty();
+        let replication_factor = topic.replication_factor.or(default_factor);
+        // Unless the creator or the settings fix the replication factor, it grows as brokers join.
+        let fixed_factor = replication_factor.is_some() || !topic.assignments.is_empty();
         let placement = if topic.assignments.is_empty() {
             Placement::Spread {
                 partitions: topic.partitions.unwrap_or(config.num_partitions),
-                replication_factor: factor.unwrap_or_else(|| self.node.usual_factor()),
+                replication_factor: replication_factor.unwrap_or_else(|| self.node.usual_factor()),
             }
         } else {
-            let manual = topic.assignments.into_iter();
-            Placement::Manual(manual.map(|(partition, nodes)| (partition, ids(nodes))).collect())
+            let assignments = topic.assignments.into_iter();
+            Placement::Manual(
+                assignments.map(|(partition, nodes)| (partition, to_node_ids(nodes))).collect(),
+            )
         };
         Ok(NewTopic { name: topic.name, placement, configs, internal, fixed_factor })
     }
 
-    /// Adds partitions to topics. The answers are in order.
+    /// Adds partitions to topics, as `CreatePartitions` does. Returns a result for each topic, in order.
     #[env::boxed]
+    #[deprecated = "RN:pub:2359819:grow_topics:create_partitions"]
     pub async fn grow_topics(
         &self,
         topics: Vec<GrowTopic>,
-        intent: &Intent,
+        mode: &Intent,
     ) -> Vec<Result<(), TopicRefusal>> {
-        let answers = topics.iter().map(|_| None).collect();
+        // No topic is rejected locally.
+        let local_results = topics.iter().map(|_| None).collect();
         let topics = topics
             .into_iter()
             .map(|topic| NewPartitions {
                 name: topic.name,
                 total: topic.total,
-                assignments: topic.assignments.map(|all| all.into_iter().map(ids).collect()),
+                assignments: topic
+                    .assignments
+                    .map(|assignments| assignments.into_iter().map(to_node_ids).collect()),
             })
             .collect();
 
-        let decided = match self
+        let controller_results = match self
             .node
-            .submit(intent.wrap(Operation::CreatePartitions {
+            .submit(mode.wrap(Operation::CreatePartitions {
                 now_ms: self.node.env.clock.wall_ms(),
                 topics,
-                directories: self.log_dirs.loads(),
+                directories: self.log_dirs.directory_loads(),
             }))
             .await
         {
-            Ok(Outcome::PartitionsCreated(decided)) => Ok(decided),
+            Ok(Outcome::PartitionsCreated(controller_results)) => Ok(controller_results),
             Ok(other) => Err(QuorumUnavailable(format!("answered {other:?}"))),
             Err(error) => Err(error),
         };
-        merge(answers, decided)
+        merge_results(local_results, controller_results)
     }
 
-    /// Deletes topics with their records. The answers are in order and contain the names.
+    /// Deletes topics with their records. Returns a result for each id, in order, with the name of the deleted topic.
     #[env::boxed]
     pub async fn delete_topics(
         &self,
         ids: Vec<TopicId>,
-        intent: &Intent,
+        mode: &Intent,
     ) -> Vec<Result<String, TopicRefusal>> {
         if !self.node.config().delete_topic_enable {
             return ids.iter().map(|_| Err(TopicRefusal::DeletionDisabled)).collect();
         }
-        let answers = ids.iter().map(|_| None).collect();
-        let decided = match self.node.submit(intent.wrap(Operation::DeleteTopics { ids })).await {
-            Ok(Outcome::TopicsDeleted(decided)) => Ok(decided),
-            Ok(other) => Err(QuorumUnavailable(format!("answered {other:?}"))),
-            Err(error) => Err(error),
-        };
-        merge(answers, decided)
+        let local_results = ids.iter().map(|_| None).collect();
+        let controller_results =
+            match self.node.submit(mode.wrap(Operation::DeleteTopics { ids })).await {
+                Ok(Outcome::TopicsDeleted(controller_results)) => Ok(controller_results),
+                Ok(other) => Err(QuorumUnavailable(format!("answered {other:?}"))),
+                Err(error) => Err(error),
+            };
+        merge_results(local_results, controller_results)
     }
 }
 
-/// The partitions and the settings that the broker's configuration gives a state topic.
-fn sizes(topic: StateTopic) -> (i32, Vec<(&'static str, String)>) {
+/// The partition count and the settings that the broker's configuration gives a coordinator's internal topic.
+fn state_topic_settings(topic: StateTopic) -> (i32, Vec<(&'static str, String)>) {
     let min_in_sync = topic.min_isr.map(|min| ("min.insync.replicas", min.to_string()));
     let segments = ("segment.bytes", topic.segment_bytes.to_string());
     (topic.num_partitions, min_in_sync.into_iter().chain([segments]).collect())
 }
 
 /// Logs that a topic setting was accepted but has no effect.
+#[deprecated = "RN:pub:8673089:note_without_effect:warn_setting_without_effect"]
 pub fn note_without_effect(topic: &str, setting: &str, value: &str) {
     tracing::warn!(topic, setting, value, "this topic setting of Kafka has no effect here");
 }
 
-/// Replaces each `None` in `answers` with the next of the controller's answers, or with its failure.
-fn merge<T>(
-    answers: Vec<Option<Result<T, TopicRefusal>>>,
-    decided: Result<Vec<Result<T, Refusal>>, QuorumUnavailable>,
+/// Combines the results of a request for several topics. `local_results` has `None` for each topic that went to the controller. Each of these gets the next of `controller_results`, or the error of the whole submission.
+fn merge_results<T>(
+    local_results: Vec<Option<Result<T, TopicRefusal>>>,
+    controller_results: Result<Vec<Result<T, Refusal>>, QuorumUnavailable>,
 ) -> Vec<Result<T, TopicRefusal>> {
-    let (mut decided, unavailable) = match decided {
-        Ok(decided) => (decided.into_iter(), QuorumUnavailable("no answer".into())),
+    let (mut controller_results, unavailable) = match controller_results {
+        Ok(controller_results) => {
+            (controller_results.into_iter(), QuorumUnavailable("no answer".into()))
+        }
         Err(error) => (Vec::new().into_iter(), error),
     };
-    answers
+    local_results
         .into_iter()
-        .map(|answer| match answer {
-            Some(answer) => answer,
-            None => match decided.next() {
-                Some(decided) => decided.map_err(TopicRefusal::from),
+        .map(|result| match result {
+            Some(result) => result,
+            None => match controller_results.next() {
+                Some(controller_result) => controller_result.map_err(TopicRefusal::from),
                 None => Err(unavailable.clone().into()),
             },
         })
         .collect()
 }
 
-fn ids(nodes: Vec<i32>) -> Vec<NodeId> {
+fn to_node_ids(nodes: Vec<i32>) -> Vec<NodeId> {
     nodes.into_iter().map(NodeId).collect()
 }
 
 impl Node {
     /// The number of replicas of a topic whose creator gave none. It grows as brokers join.
     #[must_use]
+    #[deprecated = "RN:pub:104656:usual_factor:default_replication_factor"]
     pub fn usual_factor(&self) -> i16 {
         let alive = self.image().brokers().filter(|broker| !broker.fenced).count();
         i16::try_from(alive.clamp(1, COPIES_MAX)).unwrap_or(1)

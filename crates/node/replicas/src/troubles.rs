@@ -12,105 +12,111 @@ use crate::log_dirs::ReplicaHealth;
 use crate::replicas::Replicas;
 
 /// How often a node of a cluster checks its disks. That moves leadership away from a bad disk well within a second.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The pause after a report of stuck followers, so that others which fail for the same reason share the next report.
-const GATHER_FOR: Duration = Duration::from_millis(50);
+const REPORT_LINGER: Duration = Duration::from_millis(50);
 
 impl Replicas {
-    /// Reports a problem of this node to the controller. Returns whether the controller has accepted it.
-    pub(crate) async fn report(&self, trouble: Trouble) -> bool {
+    /// Reports a storage problem of this node to the controller, which then moves leaders or replicas. Returns whether the controller has accepted it.
+    pub(crate) async fn report_to_controller(&self, problem: Trouble) -> bool {
         let image = self.node.image();
         let Some(registration) = image.broker(self.node.id) else { return false };
 
         let outcome = self
             .node
-            .submit(Operation::Steer(Steer::Report(registration.id, registration.epoch, trouble)))
+            .submit(Operation::Steer(Steer::Report(registration.id, registration.epoch, problem)))
             .await;
         matches!(outcome, Ok(Outcome::Noted(Ok(()))))
     }
 
-    /// Keeps the metadata's lists of this node's full or failed directories and damaged replicas up to date. A node that is alone has
-    /// no timer.
+    /// Keeps the metadata's lists of this node's full or failed log directories and damaged replicas up to date, so that the controller moves leadership away from them. Also takes the replicas in offline directories out of the in-sync sets. Runs until the task is aborted, and sleeps on a single node that has reported no problem.
+    #[deprecated = "RN:pub:8339958:watch_disks:report_disk_health"]
     pub async fn watch_disks(self: Arc<Replicas>) {
         let mut applied = self.node.applied.subscribe();
-        let mut seen = 0;
+        let mut checked_version = 0;
         loop {
             let image = self.node.image();
-            let is_well =
+            let is_healthy =
                 image.ailing(self.node.id).is_empty() && image.damaged(self.node.id).is_empty();
-            if image.brokers().nth(1).is_none() && is_well {
+            if image.brokers().nth(1).is_none() && is_healthy {
                 // The sender lives as long as `self`.
                 let _ = applied.changed().await;
                 continue;
             }
 
-            let ailing = self.ailing();
-            if ailing != image.ailing(self.node.id) {
-                self.report(Trouble::Ailing(ailing)).await;
+            let unhealthy_dirs = self.unhealthy_dirs();
+            if unhealthy_dirs != image.ailing(self.node.id) {
+                self.report_to_controller(Trouble::Ailing(unhealthy_dirs)).await;
             }
 
             let unrepaired = Vec::from_iter(
                 self.mended.unrepaired.lock().iter().copied().take(PARTITIONS_PER_OPERATION_MAX),
             );
             if unrepaired != image.damaged(self.node.id) {
-                self.report(Trouble::Unrepaired(unrepaired)).await;
+                self.report_to_controller(Trouble::Unrepaired(unrepaired)).await;
             }
 
-            if !self.log_dirs.offline().is_empty()
-                && std::mem::replace(&mut seen, image.version()) != image.version()
-            {
-                self.withdraw(self.offline(&image)).await;
+            // The offline replicas can only change with the metadata.
+            if !self.log_dirs.offline().is_empty() && checked_version != image.version() {
+                checked_version = image.version();
+                self.leave_in_sync_sets(self.offline_in_sync_replicas(&image)).await;
             }
-            env::clock::sleep(LOOK_EVERY).await;
+            env::clock::sleep(DISK_CHECK_INTERVAL).await;
         }
     }
 
     /// Measures the free space, and returns the ids of the log directories that are full, fenced or offline.
-    fn ailing(&self) -> Vec<Uuid> {
+    fn unhealthy_dirs(&self) -> Vec<Uuid> {
         for dir in self.log_dirs.dirs() {
             dir.measure_space();
         }
-        let bad = self.log_dirs.dirs().filter(|dir| dir.is_full() || dir.fenced().is_some());
+        let full_or_failed =
+            self.log_dirs.dirs().filter(|dir| dir.is_full() || dir.fenced().is_some());
         let offline = self.log_dirs.offline().iter().filter_map(|dir| dir.id);
-        bad.map(|dir| dir.identity().directory_id).chain(offline).collect()
+        full_or_failed.map(|dir| dir.identity().directory_id).chain(offline).collect()
     }
 
-    /// The replicas in directories that could not be opened. They never fetch, so they cannot report themselves.
-    fn offline(&self, image: &Image) -> Vec<PartitionAtEpoch> {
-        let all = image.topics().flat_map(|topic| {
-            (0..).zip(&topic.partitions).map(move |(number, it)| (topic, number, it))
+    /// This node's replicas that are in an in-sync set although their log directory could not be opened. They never fetch, so they cannot report themselves.
+    fn offline_in_sync_replicas(&self, image: &Image) -> Vec<PartitionAtEpoch> {
+        let partitions = image.topics().flat_map(|topic| {
+            (0..).zip(&topic.partitions).map(move |(partition_index, partition_image)| {
+                (topic, partition_index, partition_image)
+            })
         });
-        all.filter(|(topic, number, it)| {
-            it.isr.contains(&self.node.id)
-                && self.log_dirs.health(topic, *number) == ReplicaHealth::Offline
-        })
-        .map(|(topic, partition, it)| PartitionAtEpoch {
-            topic: topic.id,
-            partition,
-            leader_epoch: it.leader_epoch.0,
-        })
-        .collect()
+        partitions
+            .filter(|(topic, partition_index, partition_image)| {
+                partition_image.isr.contains(&self.node.id)
+                    && self.log_dirs.health(topic, *partition_index) == ReplicaHealth::Offline
+            })
+            .map(|(topic, partition, partition_image)| PartitionAtEpoch {
+                topic: topic.id,
+                partition,
+                leader_epoch: partition_image.leader_epoch.0,
+            })
+            .collect()
     }
 
-    /// Reports this node's followers that cannot store records, until the task is aborted.
+    /// Takes this node's followers that cannot store records out of their in-sync sets, until the task is aborted.
+    #[deprecated = "RN:pub:9142031:watch_followers:report_stuck_followers"]
     pub async fn watch_followers(self: Arc<Replicas>) {
         loop {
-            self.withdraw(self.replicator.context.stuck().await).await;
-            env::clock::sleep(GATHER_FOR).await;
+            self.leave_in_sync_sets(self.replicator.context.stuck().await).await;
+            env::clock::sleep(REPORT_LINGER).await;
         }
     }
 
-    /// Asks the controller to remove this node from the in-sync sets of `partitions`.
-    async fn withdraw(&self, mut partitions: Vec<PartitionAtEpoch>) {
+    /// Requests that the controller removes this node from the in-sync sets of `partitions`, so that their leaders do not wait for it.
+    async fn leave_in_sync_sets(&self, mut partitions: Vec<PartitionAtEpoch>) {
         let image = self.node.image();
-        partitions.retain(|led| {
-            let partition =
-                image.topic_by_id(led.topic).and_then(|topic| topic.partition(led.partition));
-            partition.is_some_and(|it| it.isr.contains(&self.node.id))
+        partitions.retain(|candidate| {
+            let partition = image
+                .topic_by_id(candidate.topic)
+                .and_then(|topic| topic.partition(candidate.partition));
+            partition.is_some_and(|partition| partition.isr.contains(&self.node.id))
         });
-        for some in partitions.chunks(PARTITIONS_PER_OPERATION_MAX) {
-            self.report(Trouble::Stuck(some.to_vec())).await;
+        for chunk in partitions.chunks(PARTITIONS_PER_OPERATION_MAX) {
+            self.report_to_controller(Trouble::Stuck(chunk.to_vec())).await;
         }
     }
 }

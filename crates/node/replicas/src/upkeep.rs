@@ -1,8 +1,8 @@
-//! Periodic work: retention, checkpoints, and expiring idle producers.
+//! Periodic log maintenance: retention, checkpoints, and expiring idle producers.
 //!
-//! Rounds run on a blocking thread, one at a time. A round that finds nothing to do costs one
-//! comparison per partition. When the settings of a topic change, a round for this topic runs at once.
-//! When a disk is full, a round for all topics does.
+//! Its passes run on a blocking thread, one at a time. A pass that finds nothing to do costs one
+//! comparison per partition. When the settings of a topic change, a pass for this topic runs at once.
+//! When a disk is full, a pass for all topics does.
 //!
 //! Only a leader decides what retention deletes. A follower frees the segments below the log start that its leader has told it.
 
@@ -24,84 +24,109 @@ use crate::topic_table::Topic;
 const REOPEN_PERIOD_MAX_MS: u64 = 6 * 3_600_000;
 
 /// Spreads the partitions of a topic over time: an odd constant without a pattern.
-const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
+const JITTER_MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// Requests for upkeep before it is due.
+/// Which closed logs a pass opens, beside those in which retention has something to delete.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClosedLogs {
+    /// Each one in which the cleaner or the key indexer may have work.
+    OpenAll,
+    /// Only those of them that are due to be opened again.
+    OpenIfDue,
+}
+
+/// What happens to the logs that nobody has used for a while, before a checkpoint.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum IdleLogs {
+    Close,
+    KeepOpen,
+}
+
+/// Requests for log maintenance before it is due.
 #[derive(Debug, Default)]
+#[deprecated = "RN:pub:6613573:UpkeepRequests:MaintenanceRequests"]
 pub struct UpkeepRequests {
-    /// Whether the round covers all topics, not only those that are due.
-    all: AtomicBool,
-    /// Whether the round also opens all closed compacted logs for the cleaner.
-    compacted: AtomicBool,
-    asked: Notify,
+    /// Whether the pass covers all topics, not only those whose settings have changed.
+    all_topics: AtomicBool,
+    /// Whether the pass also opens all closed compacted logs for the cleaner.
+    open_compacted: AtomicBool,
+    requested: Notify,
 }
 
 impl UpkeepRequests {
-    /// Requests a round for the topics that are due ([`Topic::is_due`]).
+    /// Requests a pass of log maintenance for the topics whose settings have changed.
+    #[deprecated = "RN:pub:6338400:ask_for_topics:request_for_changed_topics"]
     pub fn ask_for_topics(&self) {
-        self.asked.notify_one();
+        self.requested.notify_one();
     }
 
-    /// Requests a round for all topics. With `opens_compacted`, it also opens all compacted logs for the cleaner.
-    pub fn ask_for_all(&self, opens_compacted: bool) {
-        self.compacted.fetch_or(opens_compacted, Ordering::AcqRel);
-        self.all.store(true, Ordering::Release);
-        self.asked.notify_one();
+    /// Requests a pass of log maintenance for all topics.
+    #[deprecated = "RN:pub:7699095:ask_for_all:request_for_all_topics"]
+    pub fn ask_for_all(&self, closed_logs: ClosedLogs) {
+        self.open_compacted.fetch_or(closed_logs == ClosedLogs::OpenAll, Ordering::AcqRel);
+        self.all_topics.store(true, Ordering::Release);
+        self.requested.notify_one();
     }
 }
 
-/// Applies retention and takes checkpoints, at their intervals and whenever `wanted` requests it. Runs until the task is aborted.
-pub async fn run(upkeep: Arc<Upkeep>, wanted: Arc<UpkeepRequests>) {
+/// Applies retention and writes checkpoints of the logs, at their intervals and whenever `requests` demands it. Runs until the task is aborted.
+pub async fn run(maintenance: Arc<Upkeep>, requests: Arc<UpkeepRequests>) {
     let mut since_retention = Duration::ZERO;
     loop {
-        let (checkpoint, retention) = upkeep.periods();
-        let wait = checkpoint.min(retention);
-        let mut time = pin!(env::clock::sleep(wait));
+        let (checkpoint_interval, retention_interval) = maintenance.intervals();
+        let interval = checkpoint_interval.min(retention_interval);
+        let mut timer = pin!(env::clock::sleep(interval));
+        // Serve requests until the interval is over. They do not restart it.
         loop {
             tokio::select! {
-                () = &mut time => break,
-                () = wanted.asked.notified() => {}
+                () = &mut timer => break,
+                () = requests.requested.notified() => {}
             }
 
-            let is_for_all = wanted.all.swap(false, Ordering::AcqRel);
-            let opens_compacted = wanted.compacted.swap(false, Ordering::AcqRel);
-            let asked_for = move |upkeep: &Upkeep| {
-                if is_for_all {
-                    upkeep.retain_all(opens_compacted);
-                    upkeep.checkpoint_all(false);
+            let is_for_all_topics = requests.all_topics.swap(false, Ordering::AcqRel);
+            let closed_logs = if requests.open_compacted.swap(false, Ordering::AcqRel) {
+                ClosedLogs::OpenAll
+            } else {
+                ClosedLogs::OpenIfDue
+            };
+            let requested_pass = move |maintenance: &Upkeep| {
+                if is_for_all_topics {
+                    maintenance.apply_retention_to_all(closed_logs);
+                    maintenance.checkpoint_all(IdleLogs::KeepOpen);
                 } else {
-                    upkeep.retain_due();
+                    maintenance.apply_retention_to_changed();
                 }
             };
-            round(&upkeep, asked_for).await;
+            run_pass(&maintenance, requested_pass).await;
         }
 
-        since_retention += wait;
-        let retention_is_due = since_retention >= retention;
+        since_retention += interval;
+        let retention_is_due = since_retention >= retention_interval;
         if retention_is_due {
             since_retention = Duration::ZERO;
         }
 
-        let by_the_clock = move |upkeep: &Upkeep| {
+        let scheduled_pass = move |maintenance: &Upkeep| {
             if retention_is_due {
-                upkeep.retain_all(false);
+                maintenance.apply_retention_to_all(ClosedLogs::OpenIfDue);
             }
-            upkeep.checkpoint_all(true);
+            maintenance.checkpoint_all(IdleLogs::Close);
         };
-        round(&upkeep, by_the_clock).await;
+        run_pass(&maintenance, scheduled_pass).await;
     }
 }
 
-/// Runs `work` on a blocking thread.
-async fn round(upkeep: &Arc<Upkeep>, work: impl FnOnce(&Upkeep) + Send + 'static) {
-    let upkeep = upkeep.clone();
-    if let Err(error) = env::blocking(move || work(&upkeep)).await {
+/// Runs one pass of log maintenance on a blocking thread, and logs if it is interrupted.
+async fn run_pass(maintenance: &Arc<Upkeep>, work: impl FnOnce(&Upkeep) + Send + 'static) {
+    let maintenance = maintenance.clone();
+    if let Err(error) = env::blocking(move || work(&maintenance)).await {
         tracing::error!(%error, "retention and checkpoints were interrupted");
     }
 }
 
 /// Applies retention and takes checkpoints.
 #[derive(Debug)]
+#[deprecated = "RN:pub:5106267:Upkeep:LogMaintenance"]
 pub struct Upkeep {
     /// The node.
     pub node: Arc<Node>,
@@ -113,43 +138,46 @@ pub struct Upkeep {
 
 impl Upkeep {
     /// The intervals between two checkpoints and between two checks of retention, in this order.
-    fn periods(&self) -> (Duration, Duration) {
+    fn intervals(&self) -> (Duration, Duration) {
         let config = self.node.config();
-        let ms = |ms: u64| Duration::from_millis(ms.max(1));
+        let to_duration = |millis: u64| Duration::from_millis(millis.max(1));
         (
-            ms(config.log_flush_offset_checkpoint_interval_ms),
-            ms(config.log_retention_check_interval_ms),
+            to_duration(config.log_flush_offset_checkpoint_interval_ms),
+            to_duration(config.log_retention_check_interval_ms),
         )
     }
 
-    fn retain_all(&self, opens_compacted: bool) {
+    /// Applies retention to all topics. A topic whose settings have changed has all its logs considered.
+    fn apply_retention_to_all(&self, closed_logs: ClosedLogs) {
         for topic in self.replicas.topics.topics() {
-            let has_changed = topic.take_due();
-            self.retain_topic(&topic, has_changed || opens_compacted);
+            let has_changed = topic.take_needs_maintenance();
+            self.apply_retention_to_topic(
+                &topic,
+                if has_changed { ClosedLogs::OpenAll } else { closed_logs },
+            );
         }
     }
 
-    /// Applies retention to topics whose settings have changed.
-    fn retain_due(&self) {
-        let mut has_retained = false;
+    /// Applies retention to the topics whose settings have changed, and opens their logs for the cleaner.
+    fn apply_retention_to_changed(&self) {
+        let mut has_changed_topic = false;
         for topic in self.replicas.topics.topics() {
-            if topic.take_due() {
-                let opens_all = true;
-                self.retain_topic(&topic, opens_all);
-                has_retained = true;
+            if topic.take_needs_maintenance() {
+                self.apply_retention_to_topic(&topic, ClosedLogs::OpenAll);
+                has_changed_topic = true;
             }
         }
-        if has_retained {
+        if has_changed_topic {
             // The cleaner compacts only durable records, and the checkpoint makes them durable.
-            self.checkpoint_all(false);
+            self.checkpoint_all(IdleLogs::KeepOpen);
         }
     }
 
-    /// Applies retention to a topic. With `opens_all`, also opens the logs that the cleaner or the indexer may have work in.
-    fn retain_topic(&self, topic: &Topic, opens_all: bool) {
-        let now = self.node.env.clock.wall_ms();
+    /// Applies retention to each local partition of a topic, and logs failures. `closed_logs` says which closed logs are also opened for the cleaner or the key indexer.
+    fn apply_retention_to_topic(&self, topic: &Topic, closed_logs: ClosedLogs) {
+        let now_ms = self.node.env.clock.wall_ms();
         for partition in topic.partitions() {
-            match self.retain(&partition, now, opens_all) {
+            match self.apply_retention_to_partition(&partition, now_ms, closed_logs) {
                 // The topic has been deleted or the log closed in the meantime. A fenced log has reported its failure.
                 Ok(()) | Err(log::LogError::Closed | log::LogError::Fenced { .. }) => {}
                 Err(error) => tracing::error!(
@@ -162,12 +190,11 @@ impl Upkeep {
         }
     }
 
-    /// Writes a checkpoint in every log directory. With `closes_unused`, closes unused logs first. A requested round must not do that,
-    /// because it may have opened logs for the cleaner.
-    fn checkpoint_all(&self, closes_unused: bool) {
+    /// Writes a checkpoint in every working log directory, after closing its idle logs if `idle_logs` says so. A requested pass must not close them, because it may have opened logs for the cleaner.
+    fn checkpoint_all(&self, idle_logs: IdleLogs) {
         // Nothing more is written to a fenced directory, and the log already says why.
         for dir in self.replicas.log_dirs.dirs().filter(|dir| dir.fenced().is_none()) {
-            if closes_unused {
+            if idle_logs == IdleLogs::Close {
                 dir.rest_unused();
             }
             if let Err(error) = dir.checkpoint() {
@@ -179,28 +206,29 @@ impl Upkeep {
         }
     }
 
-    /// Applies retention to one partition. A closed log is opened only if something in it is due.
-    fn retain(
+    /// Applies retention to one partition, and expires its idle producers. A closed log is opened only if it may have expired segments, or if the cleaner or the key indexer may have work in it and `closed_logs` allows that.
+    fn apply_retention_to_partition(
         &self,
         partition: &Arc<Partition>,
-        now: i64,
-        opens_all: bool,
+        now_ms: i64,
+        closed_logs: ClosedLogs,
     ) -> Result<(), log::LogError> {
         let log = match partition.open_log() {
             Some(log) => log,
             None => {
                 let id = partition.id();
-                let resting = partition.storage().dir.resting(id.topic_id.0, id.index);
+                let closed_state = partition.storage().dir.resting(id.topic_id.0, id.index);
                 let config = partition.config();
-                let due = |log: log::ClosedLogState| {
-                    let has_turn = || opens_all || self.is_due_for_cleaner(partition, now);
-                    log.may_be_deleted(&config, now)
-                        || (log.bytes > 0 && config.cleanup.compact && has_turn())
+                let opens_all = closed_logs == ClosedLogs::OpenAll;
+                let needs_opening = |log: log::ClosedLogState| {
+                    let may_reopen = || opens_all || self.is_due_for_cleaner(partition, now_ms);
+                    log.may_be_deleted(&config, now_ms)
+                        || (log.bytes > 0 && config.cleanup.compact && may_reopen())
                         || ((opens_all || config.key_index.is_some())
-                            && has_turn()
-                            && indexer::is_due(partition))
+                            && may_reopen()
+                            && indexer::needs_key_indexing(partition))
                 };
-                if !resting.is_some_and(due) {
+                if !closed_state.is_some_and(needs_opening) {
                     return Ok(());
                 }
                 partition.log()?
@@ -210,58 +238,61 @@ impl Upkeep {
         log.expire_producers();
 
         let limit = || {
-            let claimed_from = self.observer.retention_limit(partition, &log)?;
-            // A log with a part in the bucket deletes only copies of that part, which readers get from there.
-            Ok(if partition.remote().is_some() { partition.high_watermark() } else { claimed_from })
+            // Queues and delayed records may still need the log from this offset on.
+            let needed_from = self.observer.retention_limit(partition, &log)?;
+            // A tiered partition deletes only local copies of uploaded records, which consumers get from the bucket. So nothing is needed locally.
+            Ok(if partition.remote().is_some() { partition.high_watermark() } else { needed_from })
         };
         self.replicas.apply_retention(partition, &log, limit)
     }
 
-    /// Whether it is time to open a closed compacted log for the cleaner. The cleaner considered the
-    /// log before it was closed. Unless its settings change, only the passing of time can make another
-    /// compaction due, so it is enough to open the log now and then. Partitions take turns, so that
-    /// they are not all opened at once.
+    /// Whether it is time to open a closed compacted log for the cleaner. The cleaner considered the log before it was closed. Unless its settings change, only the passing of time can make another compaction due, so it is enough to open the log now and then. Each partition has its own jitter, so that they are not all opened at once.
     fn is_due_for_cleaner(&self, partition: &Partition, now_ms: i64) -> bool {
         let config = partition.config();
-        let interval = self.node.config().log_retention_check_interval_ms;
+        let interval_ms = self.node.config().log_retention_check_interval_ms;
         let id = partition.id();
-        let (_, spread) = id.topic_id.0.as_u64_pair();
-        let spread = spread.wrapping_add(u64::from(id.index.unsigned_abs()).wrapping_mul(SPREAD));
-        is_turn(now_ms, interval, reopen_period_ms(&config, interval), spread)
+        let (_, jitter) = id.topic_id.0.as_u64_pair();
+        let jitter =
+            jitter.wrapping_add(u64::from(id.index.unsigned_abs()).wrapping_mul(JITTER_MULTIPLIER));
+        has_period_ended(
+            now_ms,
+            interval_ms,
+            reopen_period_for_cleaner_ms(&config, interval_ms),
+            jitter,
+        )
     }
 }
 
 impl Replicas {
-    /// Deletes the segments of a partition that have expired, up to `limit`. Only a leader asks for that limit.
+    /// Deletes the expired segments of a partition, up to the offset that `limit` returns. Only a leader that may apply retention now calls `limit`. Any other replica only deletes the segments below its log start. A tiered partition loses only uploaded segments.
     pub fn apply_retention(
         &self,
         partition: &Arc<Partition>,
         log: &log::Log,
         limit: impl FnOnce() -> Result<records::Offset, log::LogError>,
     ) -> Result<(), log::LogError> {
-        let uploaded_end = self.deletable_end(partition, log.log_start());
-        let may_delete = match uploaded_end {
+        let deletable_end = self.deletable_end(partition, log.log_start());
+        let may_delete = match deletable_end {
             Some(_) => self.node.may_delete_segments(partition),
             None => self.node.may_apply_retention(partition),
         };
         let limit = if may_delete { limit()? } else { log.log_start() };
-        log.apply_retention_beside(limit, uploaded_end)?;
+        log.apply_retention_beside(limit, deletable_end)?;
         partition.announce_log_start();
         Ok(())
     }
 }
 
-/// How often a closed log is opened for the cleaner, in milliseconds.
-fn reopen_period_ms(config: &log::LogConfig, interval_ms: u64) -> u64 {
-    let lag = Some(config.min_compaction_lag_ms).filter(|lag| *lag > 0);
-    let soonest = config.segment_ms.min(config.max_compaction_lag_ms);
-    soonest.min(lag.unwrap_or(u64::MAX)).min(REOPEN_PERIOD_MAX_MS).max(interval_ms.max(1))
+/// How often a closed compacted log is opened for the log cleaner, in milliseconds. The period is the shortest time after which its settings can make a compaction due, but at least the retention check interval.
+fn reopen_period_for_cleaner_ms(config: &log::LogConfig, interval_ms: u64) -> u64 {
+    let min_lag_ms = Some(config.min_compaction_lag_ms).filter(|min_lag_ms| *min_lag_ms > 0);
+    let roll_ms = config.segment_ms.min(config.max_compaction_lag_ms);
+    roll_ms.min(min_lag_ms.unwrap_or(u64::MAX)).min(REOPEN_PERIOD_MAX_MS).max(interval_ms.max(1))
 }
 
-/// Whether a period has ended during the last `interval_ms`. The periods last `period_ms`, and their boundaries are shifted by
-/// `spread`.
-fn is_turn(now_ms: i64, interval_ms: u64, period_ms: u64, spread: u64) -> bool {
-    let now = u64::try_from(now_ms).unwrap_or(0) + spread % period_ms;
+/// Whether a period has ended during the last `interval_ms`. The periods last `period_ms`, and their boundaries are shifted by `jitter`.
+fn has_period_ended(now_ms: i64, interval_ms: u64, period_ms: u64, jitter: u64) -> bool {
+    let now = u64::try_from(now_ms).unwrap_or(0) + jitter % period_ms;
     now / period_ms != now.saturating_sub(interval_ms) / period_ms
 }
 
@@ -273,7 +304,7 @@ mod tests {
 
     fn turns(period_ms: u64, spread: u64) -> usize {
         let rounds = (0..288).map(|round| 1_767_225_600_000 + round * 5 * 60_000);
-        rounds.filter(|now| is_turn(*now, 5 * MINUTE, period_ms, spread)).count()
+        rounds.filter(|now| has_period_ended(*now, 5 * MINUTE, period_ms, spread)).count()
     }
 
     #[test]
@@ -283,11 +314,11 @@ mod tests {
             assert_eq!(turns(5 * MINUTE, spread), 288, "each round, {spread}");
         }
         let at = |spread| {
-            is_turn(
+            has_period_ended(
                 1_767_225_600_000,
                 5 * MINUTE,
                 REOPEN_PERIOD_MAX_MS,
-                SPREAD.wrapping_mul(spread),
+                JITTER_MULTIPLIER.wrapping_mul(spread),
             )
         };
         let together = (0..7200).filter(|spread| at(*spread)).count();
@@ -301,9 +332,15 @@ mod tests {
             min_compaction_lag_ms,
             ..log::LogConfig::default()
         };
-        assert_eq!(reopen_period_ms(&log::LogConfig::default(), 5 * MINUTE), REOPEN_PERIOD_MAX_MS);
-        assert_eq!(reopen_period_ms(&config(60 * MINUTE, 0), 5 * MINUTE), 60 * MINUTE);
-        assert_eq!(reopen_period_ms(&config(60 * MINUTE, 10 * MINUTE), 5 * MINUTE), 10 * MINUTE);
-        assert_eq!(reopen_period_ms(&config(1, 0), 5 * MINUTE), 5 * MINUTE);
+        assert_eq!(
+            reopen_period_for_cleaner_ms(&log::LogConfig::default(), 5 * MINUTE),
+            REOPEN_PERIOD_MAX_MS
+        );
+        assert_eq!(reopen_period_for_cleaner_ms(&config(60 * MINUTE, 0), 5 * MINUTE), 60 * MINUTE);
+        assert_eq!(
+            reopen_period_for_cleaner_ms(&config(60 * MINUTE, 10 * MINUTE), 5 * MINUTE),
+            10 * MINUTE
+        );
+        assert_eq!(reopen_period_for_cleaner_ms(&config(1, 0), 5 * MINUTE), 5 * MINUTE);
     }
 }

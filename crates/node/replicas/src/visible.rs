@@ -9,8 +9,8 @@ use crate::error::ReadRefusal;
 /// The most bytes that one read takes from the log. It holds them in memory, even if they are fresh.
 pub(crate) const READ_BYTES_MAX: usize = 1 << 20;
 
-/// A read ends once it has unpacked this much.
-const UNPACKED_BYTES_MAX: usize = 8 << 20;
+/// A read ends once it has decompressed this much.
+const DECOMPRESSED_BYTES_MAX: usize = 8 << 20;
 
 /// What a consumer gets of a slice.
 pub(crate) struct VisibleSlice {
@@ -21,87 +21,98 @@ pub(crate) struct VisibleSlice {
 
 impl VisibleSlice {
     /// A slice that has no hidden records.
+    #[deprecated = "RN:pub:9444360:all_of:from_slice"]
     pub fn all_of(slice: Slice) -> VisibleSlice {
         VisibleSlice { slice, is_stand_in: false }
     }
 }
 
-/// Removes the hidden records from a slice that was read at `from`. Waits for the disk. A record is *hidden* if it is in the log but
-/// not for consumers, such as a delayed message that waits for its time. The batches of the transactions that `rolled_back` finds in a
-/// slice are removed too.
+/// Removes the hidden records from a slice that was read at `from`. Waits for the disk. A record is *hidden* if it is in the log but not for consumers, such as a delayed message that waits for its time. The batches of the transactions that `find_aborted` finds in a slice are removed too.
 ///
-/// While all records so far are hidden, `read_on` supplies the slice at the next offset. The result has the first visible records. If
-/// none are found, it has a [`stand_in`]: a batch without data, which only moves the consumer past the hidden records.
-pub(crate) fn only(
+/// While all records so far are hidden, `read_next` supplies the slice at the next offset. The result has the first visible records. If none are found, it has a [`stand_in`]: a batch without data, which only moves the consumer past the hidden records.
+pub(crate) fn remove_hidden_records(
     mut slice: Slice,
     from: Offset,
-    rolled_back: impl Fn(&Slice) -> Result<Vec<AbortedTransaction>, ReadRefusal>,
-    read_on: impl Fn(Offset) -> Option<Slice>,
+    find_aborted: impl Fn(&Slice) -> Result<Vec<AbortedTransaction>, ReadRefusal>,
+    read_next: impl Fn(Offset) -> Option<Slice>,
 ) -> Result<VisibleSlice, ReadRefusal> {
-    let damaged = |error| ReadRefusal::Damaged(format!("a batch from offset {from} on: {error}"));
-    let mut found = VisibleBatches::default();
+    let damage_error =
+        |error| ReadRefusal::Damaged(format!("a batch from offset {from} on: {error}"));
+    let mut output = VisibleBatches::default();
     loop {
-        let stored = slice.load().map_err(|error| ReadRefusal::Storage(error.to_string()))?;
-        let aborted = rolled_back(&slice)?;
+        let batch_bytes = slice.load().map_err(|error| ReadRefusal::Storage(error.to_string()))?;
+        let aborted = find_aborted(&slice)?;
         if aborted.is_empty()
-            && batches(&stored).all(|batch| batch.is_ok_and(|batch| !has_hidden(&batch.header)))
+            && batches(&batch_bytes)
+                .all(|batch| batch.is_ok_and(|batch| !has_hidden(&batch.header)))
         {
             return Ok(VisibleSlice::all_of(slice));
         }
 
-        let copied = batches(&stored).try_for_each(|batch| found.add(&batch?, from, &aborted));
-        if let Some((start, next)) = found.offsets {
+        let copy_result =
+            batches(&batch_bytes).try_for_each(|batch| output.add_batch(&batch?, from, &aborted));
+        if let Some((start, next)) = output.offsets {
             // The next read reports damage after these records.
-            return Ok(VisibleSlice::all_of(in_memory(found.visible, start, next)));
+            return Ok(VisibleSlice::all_of(slice_from_bytes(output.bytes, start, next)));
         }
 
-        copied.map_err(damaged)?;
-        let more = if found.unpacked < UNPACKED_BYTES_MAX { read_on(slice.next) } else { None };
-        let Some(more) = more.filter(|more| !more.is_empty()) else { break };
-        slice = more;
+        copy_result.map_err(damage_error)?;
+        let next_slice = if output.decompressed_bytes < DECOMPRESSED_BYTES_MAX {
+            read_next(slice.next)
+        } else {
+            None
+        };
+        let Some(next_slice) = next_slice.filter(|next_slice| !next_slice.is_empty()) else {
+            break;
+        };
+        slice = next_slice;
     }
 
-    let Some(last) = found.last else { return Ok(VisibleSlice::all_of(Slice::empty(from))) };
-    let stand_in_batch = stand_in(&last).map_err(damaged)?;
-    let slice = in_memory(stand_in_batch, last.last_offset(), last.next_offset());
+    let Some(last_header) = output.last else {
+        return Ok(VisibleSlice::all_of(Slice::empty(from)));
+    };
+    let stand_in_batch = stand_in(&last_header).map_err(damage_error)?;
+    let slice =
+        slice_from_bytes(stand_in_batch, last_header.last_offset(), last_header.next_offset());
     Ok(VisibleSlice { slice, is_stand_in: true })
 }
 
+/// Collects copies of batches without their hidden records.
 #[derive(Default)]
 struct VisibleBatches {
-    visible: Vec<u8>,
-    /// Where the batches in `visible` begin and end.
+    bytes: Vec<u8>,
+    /// The first offset of the batches in `bytes`, and the offset after them.
     offsets: Option<(Offset, Offset)>,
     /// The last batch that was looked at.
     last: Option<BatchHeader>,
-    unpacked: usize,
+    decompressed_bytes: usize,
 }
 
 impl VisibleBatches {
-    /// Appends the visible records of a batch, unless the limit on unpacked bytes is reached.
-    fn add(
+    /// Appends a copy of `batch` without the records that consumers must not see: all of them if it belongs to an `aborted` transaction, and otherwise the delayed ones that still wait. `from` is the fetch offset. Does nothing once the limit on decompressed bytes is reached.
+    fn add_batch(
         &mut self,
         batch: &Batch<'_>,
         from: Offset,
         aborted: &[AbortedTransaction],
     ) -> Result<(), Unreadable> {
-        if self.unpacked >= UNPACKED_BYTES_MAX {
+        if self.decompressed_bytes >= DECOMPRESSED_BYTES_MAX {
             return Ok(());
         }
 
         let header = batch.header;
-        let before = self.visible.len();
+        let len_before = self.bytes.len();
         if !header.attributes.is_control() && is_aborted(&header, aborted) {
-            self.unpacked += batch.bytes.len();
+            self.decompressed_bytes += batch.bytes.len();
         } else if has_hidden(&header) {
-            let (bytes, unpacked) = reveal(batch, from)?;
-            self.visible.extend_from_slice(&bytes);
-            self.unpacked += unpacked.max(batch.bytes.len());
+            let (bytes, decompressed_bytes) = reveal(batch, from)?;
+            self.bytes.extend_from_slice(&bytes);
+            self.decompressed_bytes += decompressed_bytes.max(batch.bytes.len());
         } else {
-            self.visible.extend_from_slice(batch.bytes);
+            self.bytes.extend_from_slice(batch.bytes);
         }
 
-        if self.visible.len() > before {
+        if self.bytes.len() > len_before {
             let start = self.offsets.map_or(header.base_offset, |(start, _)| start);
             self.offsets = Some((start, header.next_offset()));
         }
@@ -111,11 +122,11 @@ impl VisibleBatches {
     }
 }
 
-fn in_memory(batches: Vec<u8>, start: Offset, next: Offset) -> Slice {
+fn slice_from_bytes(batches: Vec<u8>, start: Offset, next: Offset) -> Slice {
     Slice { start, next, regions: vec![Region::of(batches.into())], disk_bytes: 0 }
 }
 
-/// Whether the batch belongs to one of the `aborted` transactions, which are sorted by producer and offset.
+/// Whether the batch belongs to one of the `aborted` transactions, which are sorted by producer id and last offset.
 #[must_use]
 pub fn is_aborted(header: &BatchHeader, aborted: &[AbortedTransaction]) -> bool {
     let Some(producer) = header.producer_id else { return false };
@@ -124,30 +135,39 @@ pub fn is_aborted(header: &BatchHeader, aborted: &[AbortedTransaction]) -> bool 
     }
 
     let offset = header.base_offset;
-    let at = aborted.partition_point(|it| (it.producer_id, it.last) < (producer, offset));
-    aborted.get(at).is_some_and(|next| next.producer_id == producer && next.first <= offset)
+    let index = aborted.partition_point(|transaction| {
+        (transaction.producer_id, transaction.last) < (producer, offset)
+    });
+    aborted.get(index).is_some_and(|transaction| {
+        transaction.producer_id == producer && transaction.first <= offset
+    })
 }
 
-/// Keeps only the last of each run of batches without records, which moves a consumer as far as the whole run.
+/// Keeps only the last of each run of batches without records, which moves a consumer as far as the whole run. Some old clients cannot read several empty batches in a row.
 ///
-/// Such batches are in rewritten segments. Those are never fresh, so their regions are in memory.
-pub(crate) fn join_empty_batches(slice: &mut Slice) {
-    let loaded = slice
+/// Only the leading regions of the slice that are in memory are examined. Such batches come from compaction, and compacted segments are always read into memory.
+pub(crate) fn collapse_empty_batches(slice: &mut Slice) {
+    let buffers = slice
         .regions
         .iter()
         .take_while(|region| region.is_buffer())
         .map_while(|region| region.load().ok());
-    let loaded = Vec::from_iter(loaded);
-    let all = || loaded.iter().flat_map(|bytes| batches(bytes).flatten());
+    let buffers = Vec::from_iter(buffers);
+    let all_batches = || buffers.iter().flat_map(|bytes| batches(bytes).flatten());
     let is_empty = |batch: &Batch<'_>| batch.header.record_count == 0;
-    let is_followed_by_empty = || all().skip(1).map(|next| is_empty(&next)).chain([false]);
-    let with_verdict =
-        || all().zip(is_followed_by_empty()).map(|(batch, next)| (is_empty(&batch) && next, batch));
-    if with_verdict().any(|(is_spare, _)| is_spare) {
-        let kept = Vec::from_iter(
-            with_verdict().filter(|(is_spare, _)| !is_spare).map(|(_, batch)| batch.bytes),
+    let is_followed_by_empty = || all_batches().skip(1).map(|next| is_empty(&next)).chain([false]);
+    let batches_with_redundancy = || {
+        all_batches()
+            .zip(is_followed_by_empty())
+            .map(|(batch, next)| (is_empty(&batch) && next, batch))
+    };
+    if batches_with_redundancy().any(|(is_redundant, _)| is_redundant) {
+        let retained = Vec::from_iter(
+            batches_with_redundancy()
+                .filter(|(is_redundant, _)| !is_redundant)
+                .map(|(_, batch)| batch.bytes),
         );
-        slice.regions.splice(..loaded.len(), [Region::of(kept.concat().into())]);
+        slice.regions.splice(..buffers.len(), [Region::of(retained.concat().into())]);
     }
 }
 
@@ -170,11 +190,11 @@ mod tests {
             [&header.to_bytes()[..], &bytes[records::HEADER_LEN..]].concat()
         };
         let stored = Vec::from_iter([0, 0, 0, 1, 0, 1, 0, 0].into_iter().zip(0..).flat_map(batch));
-        let mut slice = in_memory(stored, Offset(0), Offset(8));
+        let mut slice = slice_from_bytes(stored, Offset(0), Offset(8));
 
-        join_empty_batches(&mut slice);
+        collapse_empty_batches(&mut slice);
         let offsets = Vec::from_iter(
-            batches(&slice.load().unwrap()).map(|it| it.unwrap().header.base_offset.0),
+            batches(&slice.load().unwrap()).map(|batch| batch.unwrap().header.base_offset.0),
         );
         assert_eq!(offsets, [2, 3, 4, 5, 7]);
     }

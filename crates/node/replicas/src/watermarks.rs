@@ -12,16 +12,16 @@ use crate::node::Node;
 use crate::replicas::Replicas;
 
 /// The shortest pause between two saves of the high watermarks, so that a busy node syncs their file once a second.
-const SAVE_EVERY: Duration = Duration::from_secs(1);
+const SAVE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// With very many partitions, the pause is this many times what the save took.
-const PAUSE_PER_SAVE: u32 = 20;
+const SAVE_PAUSE_FACTOR: u32 = 20;
 
 /// The shortest pause between two reports of progress to the quorum.
-const REPORT_PROGRESS_EVERY: Duration = Duration::from_millis(200);
+const PROGRESS_REPORT_INTERVAL_MIN: Duration = Duration::from_millis(200);
 
 /// How long to wait before the controller is told again.
-const TELL_AGAIN_AFTER: Duration = Duration::from_millis(500);
+const RETRY_BACKOFF: Duration = Duration::from_millis(500);
 
 /// Saves high watermarks, and tells the controller how far replicas are.
 #[derive(Debug)]
@@ -33,68 +33,70 @@ pub struct WatermarkTasks {
 }
 
 impl WatermarkTasks {
-    /// Saves the high watermarks whenever they have moved. Sleeps on a node without replicated partitions.
+    /// Saves the high watermarks to disk whenever they have moved, at most once a second. Also resets the log cleaner's progress for replicas whose committed records were truncated. Sleeps on a node without replicated partitions.
+    #[deprecated = "RN:pub:2936661:keep_high_watermarks:run_checkpoint_loop"]
     pub async fn keep_high_watermarks(self: Arc<WatermarkTasks>) {
         loop {
-            let cut = self.replicas.replicator.context.until_committed().await;
-            let marks = self.clone();
-            let begun = self.node.env.clock.monotonic();
+            let truncated_partitions = self.replicas.replicator.context.until_committed().await;
+            let tasks = self.clone();
+            let start_time = self.node.env.clock.monotonic();
             let save = move || {
-                for partition in cut.iter() {
-                    marks.replicas.cleaners.forget_partition(partition);
+                for partition in truncated_partitions.iter() {
+                    tasks.replicas.cleaners.forget_partition(partition);
                 }
-                marks.save_high_watermarks();
+                tasks.save_high_watermarks();
             };
 
             // The runtime is stopping if there is an error.
             let _ = env::blocking(save).await;
-            let took = self.node.env.clock.monotonic().saturating_sub(begun);
-            env::clock::sleep(SAVE_EVERY.max(took * PAUSE_PER_SAVE)).await;
+            let duration = self.node.env.clock.monotonic().saturating_sub(start_time);
+            env::clock::sleep(SAVE_INTERVAL_MIN.max(duration * SAVE_PAUSE_FACTOR)).await;
         }
     }
 
-    /// Raises the node's incarnation while it commits records, so that the cluster notices a rollback of them. This does not wait
-    /// for the saves of the high watermarks, which can be slow and leave out partitions with one replica.
+    /// Tells the quorum whenever this node has committed more records, which raises the version number of its data directory. So the cluster notices if the disk is later rolled back. This does not wait for the saves of the high watermarks, which can be slow and leave out partitions with one replica.
     pub async fn report_progress(self: Arc<WatermarkTasks>) {
         loop {
             self.replicas.replicator.context.until_progressed().await;
             self.node.quorum.note_progress();
-            env::clock::sleep(REPORT_PROGRESS_EVERY).await;
+            env::clock::sleep(PROGRESS_REPORT_INTERVAL_MIN).await;
         }
     }
 
-    /// Writes the high watermarks to their log directories, unless this node is alone. It blocks.
+    /// Writes the high watermarks and the broker epoch to each log directory, unless the cluster has only this node. It blocks.
     pub fn save_high_watermarks(&self) {
-        let run = self.node.image().broker(self.node.id).map(|broker| broker.epoch);
+        let broker_epoch = self.node.image().broker(self.node.id).map(|broker| broker.epoch);
         if self.node.quorum.is_alone() {
             return;
         }
 
         for storage in self.replicas.log_dirs.online().iter() {
-            let saved = storage.dir.save_high_watermarks(|saved| {
-                saved.run = run.or(saved.run);
-                saved.offsets = self.high_watermarks(storage).collect();
+            let result = storage.dir.save_high_watermarks(|checkpoint| {
+                checkpoint.run = broker_epoch.or(checkpoint.run);
+                checkpoint.offsets = self.high_watermarks_in(storage).collect();
             });
-            if let Err(error) = saved {
+            if let Err(error) = result {
                 // The log directory reports a failed or full disk itself. The old values are safe, because they are only lower.
                 tracing::debug!(%error, "cannot save the high watermarks");
             }
         }
     }
 
-    fn high_watermarks(
+    /// The committed offset of each active replica in the log directory `storage`, by topic id and partition index. Leaves out those that are still 0.
+    fn high_watermarks_in(
         &self,
         storage: &Arc<Storage>,
     ) -> impl Iterator<Item = ((uuid::Uuid, i32), records::Offset)> {
         let replicas =
             self.replicas.topics.topics().into_iter().flat_map(|topic| topic.partitions());
         replicas
-            .filter(|it| Arc::ptr_eq(it.storage(), storage) && !it.is_retired())
-            .map(|it| ((it.id().topic_id.0, it.id().index), it.committed()))
+            .filter(|replica| Arc::ptr_eq(replica.storage(), storage) && !replica.is_retired())
+            .map(|replica| ((replica.id().topic_id.0, replica.id().index), replica.committed()))
             .filter(|(_, committed)| committed.0 > 0)
     }
 
-    /// Tells the controller of leaders that lack records which are committed here.
+    /// Tells the controller of leaders that lack records which a follower on this node has committed, so that it deposes them. Retries each report until it is accepted, and runs until the task is aborted.
+    #[deprecated = "RN:pub:3452914:report_disputes:report_diverged_leaders"]
     pub async fn report_disputes(self: Arc<WatermarkTasks>) {
         loop {
             let partitions = self.replicas.replicator.context.disputes().await;
@@ -109,14 +111,13 @@ impl WatermarkTasks {
                 if self.node.quorum.submit(dispute).await.is_ok() {
                     break;
                 }
-                env::clock::sleep(TELL_AGAIN_AFTER).await;
+                env::clock::sleep(RETRY_BACKOFF).await;
             }
         }
     }
 
-    /// Periodically records in the metadata how far the partitions that this node leads were compacted while all their replicas were in
-    /// sync. A tombstone or marker is never removed in the first compaction that sees it, so waiting for this record does not delay its
-    /// removal.
+    /// Periodically records in the metadata how far the partitions that this node leads were compacted while all their replicas were in sync. Compaction may remove tombstones and transaction markers only below that offset, which every replica has passed. It never removes one in the first run that sees it, so waiting for this record does not delay that.
+    #[deprecated = "RN:pub:6619833:settle_compacted:report_compacted_offsets"]
     pub async fn settle_compacted(self: Arc<WatermarkTasks>) {
         loop {
             env::clock::sleep(Duration::from_millis(
@@ -126,8 +127,9 @@ impl WatermarkTasks {
             if self.node.quorum.is_alone() {
                 continue;
             }
-            for offsets in self.unsettled().chunks(PARTITIONS_PER_OPERATION_MAX) {
-                // The next round tries again.
+            for offsets in self.unreported_compacted_offsets().chunks(PARTITIONS_PER_OPERATION_MAX)
+            {
+                // After a failure, the next iteration tries again.
                 let _ = self.node.quorum.submit(Operation::Settle(offsets.to_vec())).await;
             }
         }
@@ -135,7 +137,7 @@ impl WatermarkTasks {
 
     /// The compacted partitions that this node leads with all replicas in sync, and that are compacted further than the metadata says.
     /// Each comes with its compacted end offset.
-    fn unsettled(&self) -> Vec<(PartitionAtEpoch, i64)> {
+    fn unreported_compacted_offsets(&self) -> Vec<(PartitionAtEpoch, i64)> {
         let image = self.node.image();
         let topics = self
             .replicas
@@ -144,15 +146,19 @@ impl WatermarkTasks {
             .into_iter()
             .filter(|topic| topic.config().log.cleanup.compact);
 
-        let unsettled = topics.flat_map(|topic| topic.partitions()).filter_map(|replica| {
+        let offsets = topics.flat_map(|topic| topic.partitions()).filter_map(|replica| {
             let topic = replica.id().topic_id;
             let partition = replica.id().index;
-            let known = image.topic_by_id(topic)?.partition(partition)?;
+            let partition_image = image.topic_by_id(topic)?.partition(partition)?;
             let offset = replica.open_log()?.cleaned_end()?.min(replica.high_watermark());
-            let is_led = known.leader == Some(self.node.id) && known.is_whole();
-            let led = PartitionAtEpoch { topic, partition, leader_epoch: known.leader_epoch.0 };
-            (is_led && offset > known.safety.settled()).then_some((led, offset.0))
+            let leads_with_full_isr =
+                partition_image.leader == Some(self.node.id) && partition_image.is_whole();
+            let leader_partition =
+                PartitionAtEpoch { topic, partition, leader_epoch: partition_image.leader_epoch.0 };
+            // `settled` is the offset that the metadata has so far.
+            (leads_with_full_isr && offset > partition_image.safety.settled())
+                .then_some((leader_partition, offset.0))
         });
-        unsettled.collect()
+        offsets.collect()
     }
 }

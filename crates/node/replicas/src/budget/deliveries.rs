@@ -20,45 +20,46 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 /// A read of up to this size is counted, but never waits.
+#[deprecated = "RN:pub:7369805:FREE_BYTES:SMALL_DELIVERY_BYTES_MAX"]
 pub const FREE_BYTES: usize = 16 << 10;
 /// A read above this size counts as large.
-const MODEST_BYTES: usize = 288 << 10;
+const LARGE_READ_THRESHOLD_BYTES: usize = 288 << 10;
 /// Connections send a larger payload without a copy, so it can outlive the records after it.
-const COPIED_BYTES_MAX: usize = 8 << 10;
+const COPIED_PAYLOAD_BYTES_MAX: usize = 8 << 10;
 
 /// The number of wait queues. A read waits in the queue whose index is the number of eighths of the pool that it has to leave free.
-const WAIT_QUEUES: usize = 4;
-/// The number of hash buckets in `used_by` for users, and again for pairs of a user and a topic.
-const HOLDER_BUCKETS: usize = 509;
+const WAIT_QUEUE_COUNT: usize = 4;
+/// The number of hash buckets in `used_by_owner` for users, and again for pairs of a user and a topic.
+const OWNER_BUCKET_COUNT: usize = 509;
 
 /// A memory pool for the messages of all consumers of a node. Clones share it.
 #[derive(Clone, Debug)]
-pub struct Deliveries(Arc<Shared>);
+pub struct Deliveries(Arc<DeliveryPoolState>);
 
 #[derive(Debug, Default)]
-struct Shared {
-    total: usize,
-    used: AtomicUsize,
+struct DeliveryPoolState {
+    capacity: usize,
+    used_bytes: AtomicUsize,
     /// The bytes that are used or waited for, by the hash of a user, and by the hash of a user and a topic.
-    used_by: Vec<AtomicUsize>,
+    used_by_owner: Vec<AtomicUsize>,
     /// The length of each wait queue. Its index is the number of eighths of the pool that its reads leave free.
-    waiting: [AtomicUsize; WAIT_QUEUES],
-    lines: Mutex<WaitQueues>,
+    queue_lengths: [AtomicUsize; WAIT_QUEUE_COUNT],
+    wait_queues: Mutex<WaitQueues>,
 }
 
 #[derive(Debug, Default)]
 struct WaitQueues {
-    /// The waiters of each queue, by the number of their ticket.
-    wakers: [BTreeMap<u64, Waker>; WAIT_QUEUES],
-    last_number: u64,
+    /// The waiters of each queue, by the sequence number of their ticket.
+    wakers: [BTreeMap<u64, Waker>; WAIT_QUEUE_COUNT],
+    last_sequence: u64,
 }
 
-/// A place in a wait queue.
+/// A position in a wait queue.
 #[derive(Clone, Copy, Debug)]
-struct Ticket {
+struct QueueTicket {
     /// The index of the queue.
-    line: usize,
-    number: u64,
+    queue_index: usize,
+    sequence: u64,
     /// The bytes that it waits for.
     bytes: usize,
 }
@@ -66,15 +67,15 @@ struct Ticket {
 /// One consumer's reservation in a [`Deliveries`] pool. Dropping it returns its bytes.
 #[derive(Debug)]
 pub struct DeliveryReservation {
-    all: Deliveries,
+    pool: Deliveries,
     bytes: usize,
-    /// The bytes that it was last refused, or 0.
-    wanted: usize,
-    /// Its place in a wait queue, while it waits.
-    ticket: Option<Ticket>,
+    /// The size of the last reservation that was rejected, or 0.
+    pending_bytes: usize,
+    /// Its position in a wait queue, while it waits.
+    ticket: Option<QueueTicket>,
     is_urgent: bool,
-    /// The indexes of its two counters in [`Shared::used_by`]: that of its user, and that of its user and topic.
-    holder: Option<[usize; 2]>,
+    /// The indexes of its two counters in [`DeliveryPoolState::used_by_owner`]: that of its user, and that of its user and topic.
+    owner_buckets: Option<[usize; 2]>,
 }
 
 /// Bytes that hold a reservation until their last slice is dropped.
@@ -90,110 +91,127 @@ impl AsRef<[u8]> for ReservedBytes {
 }
 
 impl Deliveries {
-    pub(super) fn new(total: usize) -> Deliveries {
-        let used_by = (0..2 * HOLDER_BUCKETS).map(|_| AtomicUsize::new(0)).collect();
-        Deliveries(Arc::new(Shared { total, used_by, ..Shared::default() }))
+    pub(super) fn new(capacity: usize) -> Deliveries {
+        let used_by_owner = (0..2 * OWNER_BUCKET_COUNT).map(|_| AtomicUsize::new(0)).collect();
+        Deliveries(Arc::new(DeliveryPoolState {
+            capacity,
+            used_by_owner,
+            ..DeliveryPoolState::default()
+        }))
     }
 
-    /// An empty reservation that counts for no user.
+    /// Creates a reservation of zero bytes in this memory pool, which is charged to no user.
     #[must_use]
+    #[deprecated = "RN:pub:4653395:room:new_reservation"]
     pub fn room(&self) -> DeliveryReservation {
         DeliveryReservation {
-            all: self.clone(),
+            pool: self.clone(),
             bytes: 0,
-            wanted: 0,
+            pending_bytes: 0,
             ticket: None,
             is_urgent: false,
-            holder: None,
+            owner_buckets: None,
         }
     }
 
-    /// An empty reservation for what a user reads from a topic.
+    /// Creates a reservation of zero bytes for what a user reads from a topic. Its bytes are also charged to that user, and to the pair of user and topic.
     #[must_use]
+    #[deprecated = "RN:pub:9562801:room_for:new_reservation_for"]
     pub fn room_for(&self, principal: &str, topic: &str) -> DeliveryReservation {
-        let mut room = self.room();
+        let mut reservation = self.room();
         let mut hasher = DefaultHasher::new();
-        room.holder = Some([(principal, 0), (topic, HOLDER_BUCKETS)].map(|(name, first)| {
-            name.hash(&mut hasher);
-            first + hasher.finish() as usize % HOLDER_BUCKETS
-        }));
-        room
+        // The hasher is not reset, so the second hash covers both the user and the topic.
+        reservation.owner_buckets =
+            Some([(principal, 0), (topic, OWNER_BUCKET_COUNT)].map(|(name, first_bucket)| {
+                name.hash(&mut hasher);
+                first_bucket + hasher.finish() as usize % OWNER_BUCKET_COUNT
+            }));
+        reservation
     }
 
     /// An empty reservation for a read that many subscribers wait for. It never counts as large.
     #[must_use]
+    #[deprecated = "RN:pub:8888344:urgent_room:new_urgent_reservation"]
     pub fn urgent_room(&self) -> DeliveryReservation {
-        let mut room = self.room();
-        room.is_urgent = true;
-        room
+        let mut reservation = self.room();
+        reservation.is_urgent = true;
+        reservation
     }
 
     /// Waits until the pool has some free memory. For use before a read that cannot be repeated.
+    #[deprecated = "RN:pub:7910343:until_room:wait_for_free_memory"]
     pub async fn until_room(&self) {
-        let mut room = self.room();
-        room.try_count(FREE_BYTES + 1);
-        room.turn().await;
+        let mut reservation = self.room();
+        // The smallest size that can be made to wait.
+        reservation.try_count(FREE_BYTES + 1);
+        reservation.turn().await;
     }
 
     /// Counts bytes that are already in memory against the pool, until the result is dropped.
     #[must_use]
+    #[deprecated = "RN:pub:7901147:counted:charge_until_dropped"]
     pub fn counted(&self, bytes: Bytes) -> Bytes {
-        let mut room = self.room();
-        room.count(bytes.len());
-        Bytes::from_owner(ReservedBytes(bytes, Arc::new(room)))
+        let mut reservation = self.room();
+        reservation.count(bytes.len());
+        Bytes::from_owner(ReservedBytes(bytes, Arc::new(reservation)))
     }
 
-    /// Copies a reply, which can neither wait nor be read again, and counts it against the pool. `None` if there is no memory for it. A
-    /// small reply may overrun the pool up to twice its size. So may one that `is_first`, whose client has taken all earlier replies.
+    /// Copies a reply, which can neither wait nor be read again, and charges the copy to the pool. Returns `None` if there is no memory for it. A small reply may overrun the pool up to twice its size. So may one that `is_first`, whose client has taken all earlier replies.
     #[must_use]
+    #[deprecated = "RN:pub:4523960:admit_reply:try_copy_reply"]
     pub fn admit_reply(&self, reply: &[u8], is_first: bool) -> Option<Bytes> {
         let may_overrun = is_first || reply.len() <= FREE_BYTES;
-        let fits = self.admits(WAIT_QUEUES - 1) || (may_overrun && !self.is_overrun());
+        let fits =
+            self.has_memory_for_queue(WAIT_QUEUE_COUNT - 1) || (may_overrun && !self.is_overrun());
         fits.then(|| self.counted(Bytes::copy_from_slice(reply)))
     }
 
     /// The bytes of all reservations.
     #[must_use]
+    #[deprecated = "RN:pub:801477:used:used_bytes"]
     pub fn used(&self) -> usize {
-        self.0.used.load(SeqCst)
+        self.0.used_bytes.load(SeqCst)
     }
 
     /// Whether less than a quarter of the pool is used.
     #[must_use]
+    #[deprecated = "RN:pub:1885169:is_plentiful:is_mostly_free"]
     pub fn is_plentiful(&self) -> bool {
-        self.used() < self.0.total / 4
+        self.used() < self.0.capacity / 4
     }
 
     /// Whether the pool is full, so that only small reads pass.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        !self.admits(0)
+        !self.has_memory_for_queue(0)
     }
 
     /// Whether a read waits for memory, or the pool is full.
     #[must_use]
+    #[deprecated = "RN:pub:2445216:is_short:is_under_pressure"]
     pub fn is_short(&self) -> bool {
-        self.is_full() || self.0.waiting.iter().any(|it| it.load(Relaxed) > 0)
+        self.is_full() || self.0.queue_lengths.iter().any(|length| length.load(Relaxed) > 0)
     }
 
     /// Whether messages that cannot wait have taken twice the size of the pool.
     #[must_use]
     pub fn is_overrun(&self) -> bool {
-        self.used() / 2 > self.0.total
+        self.used() / 2 > self.0.capacity
     }
 
-    /// Whether a read that has to leave `line` eighths of the pool free may proceed.
-    fn admits(&self, line: usize) -> bool {
-        self.used() <= self.0.total - line * (self.0.total / 8)
+    /// Whether a read from this wait queue may proceed. The index of a queue is the number of eighths of the pool that its reads leave free.
+    fn has_memory_for_queue(&self, queue_index: usize) -> bool {
+        self.used() <= self.0.capacity - queue_index * (self.0.capacity / 8)
     }
 
-    /// Wakes the first waiter of each wait queue whose reads may proceed.
-    fn wake(&self) {
-        for line in
-            (0..WAIT_QUEUES).filter(|it| self.0.waiting[*it].load(SeqCst) > 0 && self.admits(*it))
-        {
-            let first = self.0.lines.lock().wakers[line].values().next().cloned();
-            if let Some(waker) = first {
+    /// Wakes the first waiter of each wait queue for which the pool has enough free memory.
+    fn wake_queue_heads(&self) {
+        for queue_index in (0..WAIT_QUEUE_COUNT).filter(|index| {
+            self.0.queue_lengths[*index].load(SeqCst) > 0 && self.has_memory_for_queue(*index)
+        }) {
+            let first_waker =
+                self.0.wait_queues.lock().wakers[queue_index].values().next().cloned();
+            if let Some(waker) = first_waker {
                 waker.wake();
             }
         }
@@ -207,118 +225,139 @@ impl DeliveryReservation {
         self.bytes
     }
 
-    /// Whether a reservation was refused, and has not been granted or abandoned since.
+    /// Whether an attempt to reserve was rejected, and has not been granted or cancelled since.
     #[must_use]
+    #[deprecated = "RN:pub:8900634:is_refused:is_pending"]
     pub fn is_refused(&self) -> bool {
-        self.wanted > 0
+        self.pending_bytes > 0
     }
 
-    /// Sets the reserved bytes, even if that overruns the pool.
+    /// Sets the size of this reservation, even if that overruns the pool. Wakes waiting reads if it shrinks.
+    #[deprecated = "RN:pub:9500876:count:force_resize"]
     pub fn count(&mut self, bytes: usize) {
-        let before = std::mem::replace(&mut self.bytes, bytes);
-        if bytes != before {
-            self.all.0.used.fetch_add(bytes.wrapping_sub(before), SeqCst);
-            self.charge_holder(bytes.wrapping_sub(before));
+        let previous_bytes = std::mem::replace(&mut self.bytes, bytes);
+        if bytes != previous_bytes {
+            // The difference wraps around if it is negative, so adding it subtracts.
+            self.pool.0.used_bytes.fetch_add(bytes.wrapping_sub(previous_bytes), SeqCst);
+            self.charge_owner(bytes.wrapping_sub(previous_bytes));
         }
-        if bytes < before {
-            self.all.wake();
+        if bytes < previous_bytes {
+            self.pool.wake_queue_heads();
         }
     }
 
-    /// Sets the reserved bytes if the pool has memory and nobody waits in the same queue. Returns whether it did. After a refusal,
-    /// [`DeliveryReservation::turn`] waits for these bytes.
+    /// Sets the size of this reservation if the pool has memory and nobody waits in the same queue. Shrinking and small sizes always succeed. Returns whether it did. If not, [`DeliveryReservation::wait_for_memory`] waits for these bytes.
+    #[deprecated = "RN:pub:8260625:try_count:try_resize"]
     pub fn try_count(&mut self, bytes: usize) -> bool {
-        let line = self.line_of(bytes);
+        let queue_index = self.queue_index_for(bytes);
         let fits = bytes <= self.bytes.max(FREE_BYTES)
-            || (self.all.admits(line) && self.all.0.waiting[line].load(Relaxed) == 0);
-        self.wanted = if fits { 0 } else { bytes };
+            || (self.pool.has_memory_for_queue(queue_index)
+                && self.pool.0.queue_lengths[queue_index].load(Relaxed) == 0);
+        self.pending_bytes = if fits { 0 } else { bytes };
         if fits {
             self.count(bytes);
         }
         fits
     }
 
-    /// Counts the records of a read against the pool until they are dropped, which has to happen in their order. If this returns false,
-    /// the caller drops them, waits with [`DeliveryReservation::turn`], and reads again.
-    pub fn keep<T>(&mut self, items: &mut [T], bytes_of: impl Fn(&mut T) -> &mut Bytes) -> bool {
-        let bytes = items.iter_mut().map(|it| size_of::<T>() + bytes_of(it).len()).sum();
+    /// Charges the records of a read to the memory pool until they are dropped, which has to happen in their order. Returns false if there is no memory. The caller then drops the records, waits with [`DeliveryReservation::wait_for_memory`], and reads again.
+    #[deprecated = "RN:pub:2661509:keep:try_attach_to"]
+    pub fn keep<T>(&mut self, items: &mut [T], payload_of: impl Fn(&mut T) -> &mut Bytes) -> bool {
+        let bytes = items.iter_mut().map(|item| size_of::<T>() + payload_of(item).len()).sum();
+        // A reservation that already has bytes has waited for them, so it is not rejected again.
         if self.bytes == 0 && !self.try_count(bytes) {
             return false;
         }
 
         self.count(bytes);
         if let Some((last, others)) = items.split_last_mut() {
-            let mut kept = self.all.room();
-            kept.bytes = std::mem::take(&mut self.bytes);
-            kept.holder = self.holder;
-            let kept = Arc::new(kept);
-            let large = others.iter_mut().map(&bytes_of).filter(|it| it.len() > COPIED_BYTES_MAX);
-            for bytes in large.chain([bytes_of(last)]) {
-                *bytes = Bytes::from_owner(ReservedBytes(std::mem::take(bytes), kept.clone()));
+            let mut shared_reservation = self.pool.room();
+            shared_reservation.bytes = std::mem::take(&mut self.bytes);
+            shared_reservation.owner_buckets = self.owner_buckets;
+            let shared_reservation = Arc::new(shared_reservation);
+            // The last payload carries the reservation. So do large ones, which a connection sends without a copy, so that they can outlive the last.
+            let large_payloads = others
+                .iter_mut()
+                .map(&payload_of)
+                .filter(|payload| payload.len() > COPIED_PAYLOAD_BYTES_MAX);
+            for bytes in large_payloads.chain([payload_of(last)]) {
+                *bytes = Bytes::from_owner(ReservedBytes(
+                    std::mem::take(bytes),
+                    shared_reservation.clone(),
+                ));
             }
         }
         true
     }
 
-    /// Waits until the bytes that were refused are reserved. The place in the queue is retained if the wait is cancelled.
+    /// Waits until the bytes that were last rejected are reserved. The position in the queue is retained if the future is dropped.
+    #[deprecated = "RN:pub:209814:turn:wait_for_memory"]
     pub async fn turn(&mut self) {
         poll_fn(|context| self.poll_turn(context)).await;
     }
 
-    /// See [`DeliveryReservation::turn`].
+    /// Reserves the bytes that were last rejected, once this reservation is first in its wait queue and the pool has memory. Joins the queue on the first poll. Ready at once if nothing was rejected.
+    #[deprecated = "RN:pub:1138821:poll_turn:poll_memory"]
     pub fn poll_turn(&mut self, context: &Context<'_>) -> Poll<()> {
-        if self.wanted == 0 {
+        if self.pending_bytes == 0 {
             return Poll::Ready(());
         }
 
         {
-            let WaitQueues { wakers, last_number } = &mut *self.all.0.lines.lock();
+            let WaitQueues { wakers, last_sequence } = &mut *self.pool.0.wait_queues.lock();
             let ticket = self.ticket.unwrap_or_else(|| {
-                let line = self.line_of(self.wanted);
-                self.all.0.waiting[line].fetch_add(1, SeqCst);
-                self.charge_holder(self.wanted);
-                *last_number += 1;
-                Ticket { line, number: *last_number, bytes: self.wanted }
+                let queue_index = self.queue_index_for(self.pending_bytes);
+                self.pool.0.queue_lengths[queue_index].fetch_add(1, SeqCst);
+                // Bytes that a user waits for count as used, so that few of its reads queue in front of other users.
+                self.charge_owner(self.pending_bytes);
+                *last_sequence += 1;
+                QueueTicket { queue_index, sequence: *last_sequence, bytes: self.pending_bytes }
             });
 
             self.ticket = Some(ticket);
-            let queue = &mut wakers[ticket.line];
-            queue.insert(ticket.number, context.waker().clone());
-            if queue.keys().next() != Some(&ticket.number) || !self.all.admits(ticket.line) {
+            let queue = &mut wakers[ticket.queue_index];
+            queue.insert(ticket.sequence, context.waker().clone());
+            if queue.keys().next() != Some(&ticket.sequence)
+                || !self.pool.has_memory_for_queue(ticket.queue_index)
+            {
                 return Poll::Pending;
             }
         }
 
-        self.count(self.wanted);
+        self.count(self.pending_bytes);
         self.give_up();
         Poll::Ready(())
     }
 
-    /// Leaves the wait queue, and forgets the bytes that were refused.
+    /// Stops waiting for memory: leaves the wait queue, and wakes the reads that may now be first.
+    #[deprecated = "RN:pub:6462038:give_up:cancel_wait"]
     pub fn give_up(&mut self) {
-        self.wanted = 0;
-        if let Some(Ticket { line, number, bytes }) = self.ticket.take() {
-            self.charge_holder(bytes.wrapping_neg());
-            self.all.0.lines.lock().wakers[line].remove(&number);
-            self.all.0.waiting[line].fetch_sub(1, SeqCst);
-            self.all.wake();
+        self.pending_bytes = 0;
+        if let Some(QueueTicket { queue_index, sequence, bytes }) = self.ticket.take() {
+            self.charge_owner(bytes.wrapping_neg());
+            self.pool.0.wait_queues.lock().wakers[queue_index].remove(&sequence);
+            self.pool.0.queue_lengths[queue_index].fetch_sub(1, SeqCst);
+            self.pool.wake_queue_heads();
         }
     }
 
     /// Adds `bytes` to the counters of this reservation's user and topic. The sum wraps, so `bytes` can stand for a negative number.
-    fn charge_holder(&self, bytes: usize) {
-        for index in self.holder.into_iter().flatten() {
-            self.all.0.used_by[index].fetch_add(bytes, Relaxed);
+    fn charge_owner(&self, bytes: usize) {
+        for index in self.owner_buckets.into_iter().flatten() {
+            self.pool.0.used_by_owner[index].fetch_add(bytes, Relaxed);
         }
     }
 
-    /// The wait queue for a read of `bytes`: one step each for a large read, a user that holds over half of the pool, and a user that
-    /// holds over a sixteenth of it in this topic.
-    fn line_of(&self, bytes: usize) -> usize {
-        let Shared { total, used_by, .. } = &*self.all.0;
-        let parts = self.holder.into_iter().flatten().zip([total / 2, total / 16]);
-        usize::from(bytes > MODEST_BYTES && !self.is_urgent)
-            + parts.filter(|(index, part)| used_by[*index].load(Relaxed) > *part).count()
+    /// The index of the wait queue for a read of `bytes`. A higher index has to leave more of the pool free. It rises by one each for a large read, a user that holds over half of the pool, and a user that holds over a sixteenth of it in this topic.
+    fn queue_index_for(&self, bytes: usize) -> usize {
+        let DeliveryPoolState { capacity, used_by_owner, .. } = &*self.pool.0;
+        let is_large = bytes > LARGE_READ_THRESHOLD_BYTES && !self.is_urgent;
+        let owner_limits =
+            self.owner_buckets.into_iter().flatten().zip([capacity / 2, capacity / 16]);
+        let exceeded_limits = owner_limits
+            .filter(|(bucket, limit)| used_by_owner[*bucket].load(Relaxed) > *limit)
+            .count();
+        usize::from(is_large) + exceeded_limits
     }
 }
 
@@ -335,7 +374,7 @@ mod tests {
 
     fn read(room: &mut DeliveryReservation, bytes: usize) -> Option<Bytes> {
         let mut read = [Bytes::from(vec![0; bytes])];
-        room.keep(&mut read, |it| it).then(|| read[0].slice(..1))
+        room.keep(&mut read, |bytes| bytes).then(|| read[0].slice(..1))
     }
 
     #[test]
@@ -344,11 +383,13 @@ mod tests {
         let mut held = Vec::new();
         let mut fill = |user, topic: &dyn Fn(usize) -> String| {
             let before = held.len();
-            held.extend((0..).map_while(|it| read(&mut all.room_for(user, &topic(it)), 900_000)));
+            held.extend(
+                (0..).map_while(|index| read(&mut all.room_for(user, &topic(index)), 900_000)),
+            );
             held.len() - before
         };
         assert!(fill("greedy", &|_| "one".into()) > 20);
-        assert!(fill("greedy", &|it| it.to_string()) > 2);
+        assert!(fill("greedy", &|index| index.to_string()) > 2);
         assert!(fill("other", &|_| "one".into()) > 2);
     }
 
@@ -386,13 +427,15 @@ mod tests {
         // The node closes one connection after the other.
         while healthy.poll_turn(&context).is_pending() {
             copies.pop();
-            let served = waiting.extract_if(.., |it| it.poll_turn(&context).is_ready()).count();
+            let served = waiting
+                .extract_if(.., |reservation| reservation.poll_turn(&context).is_ready())
+                .count();
             copies.extend((0..served).map(|_| copy()));
         }
 
         assert!(waiting.len() > 140, "only {} were left in line", waiting.len());
         drop((copies, waiting, healthy));
-        assert!(all.0.used_by.iter().all(|it| it.load(Relaxed) == 0));
+        assert!(all.0.used_by_owner.iter().all(|counter| counter.load(Relaxed) == 0));
     }
 
     #[test]

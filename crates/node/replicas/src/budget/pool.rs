@@ -1,4 +1,4 @@
-//! The bytes of the budget, and which part of them serves a request or a reply.
+//! The bytes of the budget, and which part of them serves a request or a response.
 //!
 //! One lock guards them. It is never held while a waiter is woken.
 
@@ -11,137 +11,162 @@ use parking_lot::Mutex;
 use security::Caller;
 
 use super::deliveries::Deliveries;
-use super::users::{Lines, Payer, Pressure, Turn, Users};
+use super::users::{Payer, Pressure, QueueRank, RequestQueues, SizeClass, UserTable};
 
 /// How many users' wait queues are examined whenever bytes are returned. The others wait until they have moved up.
-const LINES_AHEAD_MAX: usize = 16;
+const EXAMINED_QUEUES_MAX: usize = 16;
 
-/// The margin is this part of the budget, and comes on top of it.
-const MARGIN_DIVISOR: i64 = 16;
+/// The small-request reserve is this fraction of the budget, and comes on top of it.
+const SMALL_RESERVE_DIVISOR: i64 = 16;
 
 /// A request of up to this part of the budget is small.
-const SMALL_DIVISOR: i64 = 128;
+const SMALL_REQUEST_DIVISOR: i64 = 128;
 
-/// The shared budget; cheap to clone.
+/// A node's memory budget for requests and responses in flight; cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Budget(pub(super) Arc<Shared>);
+pub struct Budget(pub(super) Arc<BudgetState>);
 
 #[derive(Debug)]
-pub(super) struct Shared {
+pub(super) struct BudgetState {
     total: i64,
-    /// Bytes held by replies; readable without the lock.
-    replies: AtomicI64,
-    pub(super) pool: Mutex<Pool>,
-    pub(super) users: Mutex<Users>,
+    /// Bytes held by responses; readable without the lock.
+    response_bytes: AtomicI64,
+    pub(super) pool: Mutex<MemoryPool>,
+    pub(super) users: Mutex<UserTable>,
     deliveries: Deliveries,
-    outboxes: Deliveries,
+    dispatched_messages: Deliveries,
     /// The budget for requests of other nodes. `None` in that budget itself.
-    for_nodes: Option<Budget>,
+    inter_broker_budget: Option<Budget>,
 }
 
+/// The parts of the memory budget that one lock guards.
 #[derive(Debug)]
-pub(super) struct Pool {
-    /// Bytes that any request may take; negative while replies exceed the budget.
-    pub(super) open: i64,
-    /// Bytes of the reserve that are not borrowed.
-    pub(super) spare: i64,
-    pub(super) reserve: i64,
-    /// Bytes of the margin that are not borrowed.
-    pub(super) margin: i64,
+pub(super) struct MemoryPool {
+    /// Bytes of the general pool that any request may take; negative while responses exceed the budget.
+    pub(super) general_free: i64,
+    /// Bytes of the reserve, which finishes half-received requests, that are not borrowed.
+    pub(super) reserve_free: i64,
+    pub(super) reserve_size: i64,
+    /// Bytes of the small-request reserve that are not borrowed.
+    pub(super) small_reserve_free: i64,
     /// Whether a borrower overdraws the reserve.
     pub(super) is_overdrawn: bool,
-    /// Whether a connection reads what its departed peer has left in the socket.
+    /// Whether a connection reads what its closed peer has left in the socket.
     pub(super) is_draining: bool,
     deliveries: Deliveries,
-    tickets: u64,
-    pub(super) lines: Lines,
-    /// Connections waiting for replies to leave.
+    last_sequence: u64,
+    pub(super) request_queues: RequestQueues,
+    /// Connections that wait for responses to be sent.
     blocked: BlockedConnections,
 }
 
-/// The connections that wait for replies to free memory: those without unsent replies, and those with some.
+/// The connections that wait for responses to free memory: those without unsent responses, and those with some.
 #[derive(Debug, Default)]
 struct BlockedConnections {
-    without_replies: BTreeMap<u64, Waker>,
-    with_replies: BTreeMap<u64, Waker>,
+    without_responses: BTreeMap<u64, Waker>,
+    with_responses: BTreeMap<u64, Waker>,
+}
+
+/// Whether a connection has responses that it has not sent yet.
+#[derive(Clone, Copy)]
+enum ResponseBacklog {
+    Empty,
+    Unsent,
 }
 
 /// Which part of the budget serves a request.
-pub(super) enum Source {
-    Open,
+pub(super) enum MemorySource {
+    General,
     Reserve,
     /// The reserve, although it has too little left.
     Overdraft,
-    Margin,
+    SmallReserve,
 }
 
-/// Bytes held by one connection's replies; dropping returns them.
+/// Charges one connection's unsent responses to the memory budget; dropping returns their bytes.
 #[derive(Debug)]
+#[deprecated = "RN:pub:5142428:Tally:ResponseAccount"]
 pub struct Tally {
     budget: Budget,
-    payer: Payer,
+    quota_owner: Payer,
     bytes: i64,
+    /// Its sequence number among the blocked connections, while it waits.
     ticket: Option<u64>,
 }
 
 /// The waiters to wake after bytes were returned.
-type Woken = [Option<Waker>; 3];
+type ReadyWakers = [Option<Waker>; 3];
 
 impl Budget {
-    /// Creates a budget of `total` bytes for requests of up to `request_max` bytes each. The reserve fits
-    /// the largest request, but takes at most half of the budget.
+    /// Creates a budget of `total` bytes for requests of up to `request_max` bytes each. Requests of other brokers get a separate budget of an eighth of that.
     #[must_use]
     pub fn new(total: usize, request_max: usize) -> Budget {
-        let for_nodes = Budget::build(total / 8, request_max, None);
-        Budget::build(total, request_max, Some(for_nodes))
+        let inter_broker_budget = Budget::build(total / 8, request_max, None);
+        Budget::build(total, request_max, Some(inter_broker_budget))
     }
 
-    fn build(total: usize, request_max: usize, for_nodes: Option<Budget>) -> Budget {
-        let [deliveries, outboxes] = [2, 8].map(|part| Deliveries::new(total / part));
-        let total = signed(total);
-        let reserve = signed(request_max).min(total / 2);
-        let pool = Pool {
-            open: total - reserve,
-            spare: reserve,
-            reserve,
-            margin: total / MARGIN_DIVISOR,
+    /// Divides `total` bytes into a general pool and a reserve, which finishes half-received requests when the pool is used up. The reserve fits the largest request, but takes at most half of the budget.
+    fn build(total: usize, request_max: usize, inter_broker_budget: Option<Budget>) -> Budget {
+        let deliveries = Deliveries::new(total / 2);
+        let dispatched_messages = Deliveries::new(total / 8);
+        let total = saturating_i64(total);
+        let reserve_size = saturating_i64(request_max).min(total / 2);
+        let pool = MemoryPool {
+            general_free: total - reserve_size,
+            reserve_free: reserve_size,
+            reserve_size,
+            small_reserve_free: total / SMALL_RESERVE_DIVISOR,
             is_overdrawn: false,
             is_draining: false,
             deliveries: deliveries.clone(),
-            tickets: 0,
-            lines: Lines::default(),
+            last_sequence: 0,
+            request_queues: RequestQueues::default(),
             blocked: BlockedConnections::default(),
         };
 
-        let replies = AtomicI64::new(0);
+        let response_bytes = AtomicI64::new(0);
         let pool = Mutex::new(pool);
         let users = Mutex::default();
-        Budget(Arc::new(Shared { total, replies, pool, users, deliveries, outboxes, for_nodes }))
+        Budget(Arc::new(BudgetState {
+            total,
+            response_bytes,
+            pool,
+            users,
+            deliveries,
+            dispatched_messages,
+            inter_broker_budget,
+        }))
     }
 
     /// The budget for the requests of other nodes. A client's message keeps its memory until the
     /// leader has stored it. If it needed the same budget there, two nodes could wait for each other.
     #[must_use]
+    #[deprecated = "RN:pub:8391344:for_nodes:inter_broker"]
     pub fn for_nodes(&self) -> &Budget {
-        self.0.for_nodes.as_ref().unwrap_or(self)
+        self.0.inter_broker_budget.as_ref().unwrap_or(self)
     }
 
-    /// The account that a caller's memory is charged to. `protocol` is for the log and the metrics.
+    /// The user that a caller's memory is charged to. `protocol` is for the log and the metrics.
     #[must_use]
+    #[deprecated = "RN:pub:6465479:payer:quota_owner"]
     pub fn payer(&self, caller: &Caller, protocol: &'static str) -> Payer {
-        caller.user().map_or_else(Payer::default, |it| self.0.users.lock().payer(it, protocol))
+        caller
+            .user()
+            .map_or_else(Payer::default, |principal| self.0.users.lock().payer(principal, protocol))
     }
 
-    /// A tally that counts no bytes yet, and counts for no user.
+    /// Creates an empty account for a connection's responses, which is charged to no user.
     #[must_use]
+    #[deprecated = "RN:pub:3626976:tally:response_account"]
     pub fn tally(&self) -> Tally {
         self.tally_for(Payer::default())
     }
 
-    /// A tally that counts no bytes yet, and counts against the limit of `payer`.
+    /// Creates an empty account for a connection's responses, which counts against the per-user limit of `quota_owner`.
     #[must_use]
-    pub fn tally_for(&self, payer: Payer) -> Tally {
-        Tally { budget: self.clone(), payer, bytes: 0, ticket: None }
+    #[deprecated = "RN:pub:5684651:tally_for:response_account_for"]
+    pub fn tally_for(&self, quota_owner: Payer) -> Tally {
+        Tally { budget: self.clone(), quota_owner, bytes: 0, ticket: None }
     }
 
     /// The memory pool for messages that wait for the sockets of this node.
@@ -153,198 +178,232 @@ impl Budget {
     /// The memory pool for messages that queues have dispatched, until the consumer's node has them. If they shared the pool of
     /// [`Budget::deliveries`], two nodes could wait for each other.
     #[must_use]
+    #[deprecated = "RN:pub:147773:outboxes:dispatch_pool"]
     pub fn outboxes(&self) -> &Deliveries {
-        &self.0.outboxes
+        &self.0.dispatched_messages
     }
 
     /// A new memory pool for messages that wait for the connection to one other node, so that a node that hangs holds up no other.
     #[must_use]
+    #[deprecated = "RN:pub:9760805:new_relay:new_relay_pool"]
     pub fn new_relay(&self) -> Deliveries {
         Deliveries::new(usize::try_from(self.0.total / 16).unwrap_or(0))
     }
 
-    /// Bytes that nobody holds; negative while replies exceed the budget.
+    /// Bytes of the budget that nobody holds; negative while responses exceed it.
     #[must_use]
+    #[deprecated = "RN:pub:8902573:left:free_bytes"]
     pub fn left(&self) -> i64 {
         let pool = self.0.pool.lock();
-        let of_margin = self.0.total / MARGIN_DIVISOR - pool.margin;
-        pool.open + pool.spare - of_margin - signed(pool.deliveries.used())
+        let small_reserve_used = self.0.total / SMALL_RESERVE_DIVISOR - pool.small_reserve_free;
+        pool.general_free + pool.reserve_free
+            - small_reserve_used
+            - saturating_i64(pool.deliveries.used())
     }
 
-    /// The whole budget.
+    /// The size of the whole budget in bytes.
     #[must_use]
     pub fn total(&self) -> i64 {
         self.0.total
     }
 
-    pub(super) fn is_small(&self, request_bytes: i64) -> bool {
-        request_bytes <= self.0.total / SMALL_DIVISOR
+    pub(super) fn size_class(&self, request_bytes: i64) -> SizeClass {
+        if request_bytes <= self.0.total / SMALL_REQUEST_DIVISOR {
+            SizeClass::Small
+        } else {
+            SizeClass::Large
+        }
     }
 
-    /// Whether replies hold more than half of the budget.
+    /// Whether unsent responses hold more than half of the budget.
     #[must_use]
+    #[deprecated = "RN:pub:759917:is_crowded:has_response_pressure"]
     pub fn is_crowded(&self) -> bool {
-        !self.has_room_for_replies(true)
+        !self.may_start_request(ResponseBacklog::Unsent)
     }
 
-    /// Whether a connection may start a request. `has_replies` says whether it has unsent replies.
-    fn has_room_for_replies(&self, has_replies: bool) -> bool {
-        let most = if has_replies { self.0.total / 2 } else { self.0.total };
-        self.0.replies.load(Ordering::Relaxed) <= most
+    /// Whether unsent responses leave enough memory for a connection to start a request. They may hold half of the budget if that connection has some itself, and otherwise all of it.
+    fn may_start_request(&self, backlog: ResponseBacklog) -> bool {
+        let limit = match backlog {
+            ResponseBacklog::Unsent => self.0.total / 2,
+            ResponseBacklog::Empty => self.0.total,
+        };
+        self.0.response_bytes.load(Ordering::Relaxed) <= limit
     }
 
     /// Whether requests are waiting for memory.
     #[must_use]
+    #[deprecated = "RN:pub:4217499:has_line:has_waiting_requests"]
     pub fn has_line(&self) -> bool {
-        !self.0.pool.lock().lines.is_empty()
+        !self.0.pool.lock().request_queues.is_empty()
     }
 
     /// How many requests wait for memory, and for how long.
     #[must_use]
+    #[deprecated = "RN:pub:5073950:pressure:wait_stats"]
     pub fn pressure(&self) -> Pressure {
-        self.0.pool.lock().lines.pressure()
+        self.0.pool.lock().request_queues.pressure()
     }
 
-    /// The most that `Grant::try_keep` gives, on an idle node.
+    /// The most that [`super::RequestReservation::try_reserve_long_lived`] grants, on an idle node.
     #[must_use]
+    #[deprecated = "RN:pub:6492138:keepable:long_lived_bytes_max"]
     pub fn keepable(&self) -> usize {
-        let open = self.0.total - self.0.pool.lock().reserve;
-        usize::try_from(open / 2).unwrap_or(0)
+        let general_pool_size = self.0.total - self.0.pool.lock().reserve_size;
+        usize::try_from(general_pool_size / 2).unwrap_or(0)
     }
 
-    /// Changes the pool, then wakes the waiters that can now proceed.
-    pub(super) fn change<T>(&self, change: impl FnOnce(&mut Pool, &AtomicI64) -> T) -> T {
-        let (result, woken) = {
+    /// Runs `update` with the locked memory pool and the counter of response bytes. Then releases the lock, and wakes the waiters that can now proceed.
+    pub(super) fn update_pool<T>(
+        &self,
+        update: impl FnOnce(&mut MemoryPool, &AtomicI64) -> T,
+    ) -> T {
+        let (result, wakers) = {
             let mut pool = self.0.pool.lock();
-            let result = change(&mut pool, &self.0.replies);
-            (result, pool.next(self))
+            let result = update(&mut pool, &self.0.response_bytes);
+            (result, pool.ready_wakers(self))
         };
-        for waker in woken.into_iter().flatten() {
+        for waker in wakers.into_iter().flatten() {
             waker.wake();
         }
         result
     }
 }
 
-impl Pool {
-    /// The waiters that can proceed: the first queued request for which there is memory, and the first connection of each blocked group
-    /// whose limit on replies allows it to start a request.
-    fn next(&self, budget: &Budget) -> Woken {
-        let served = if self.lines.is_empty() { None } else { self.first_served() };
-        let first_of = |gate: &BTreeMap<u64, Waker>, has_replies: bool| {
-            let first = gate.values().next()?;
-            budget.has_room_for_replies(has_replies).then(|| first.clone())
+impl MemoryPool {
+    /// The wakers of the waiters that can proceed: the first queued request for which there is memory, and the first blocked connection with and without unsent responses, if it may start a request.
+    fn ready_wakers(&self, budget: &Budget) -> ReadyWakers {
+        let request_waker =
+            if self.request_queues.is_empty() { None } else { self.first_ready_request() };
+        let first_if_unblocked = |queue: &BTreeMap<u64, Waker>, backlog: ResponseBacklog| {
+            let first = queue.values().next()?;
+            budget.may_start_request(backlog).then(|| first.clone())
         };
-        let BlockedConnections { without_replies, with_replies } = &self.blocked;
-        [served, first_of(without_replies, false), first_of(with_replies, true)]
+        let BlockedConnections { without_responses, with_responses } = &self.blocked;
+        [
+            request_waker,
+            first_if_unblocked(without_responses, ResponseBacklog::Empty),
+            first_if_unblocked(with_responses, ResponseBacklog::Unsent),
+        ]
     }
 
     /// The waker of the first request at the head of a user's queue for which there is memory.
     #[cold]
-    fn first_served(&self) -> Option<Waker> {
-        self.lines.heads().take(LINES_AHEAD_MAX).find_map(|(turn, request)| {
-            let source = self.source(&request.payer, request.whole, request.whole, turn);
-            let fits_margin = request.is_small && self.margin >= request.whole;
-            (source.is_some() || fits_margin).then(|| request.waker.clone())
+    fn first_ready_request(&self) -> Option<Waker> {
+        self.request_queues.heads().take(EXAMINED_QUEUES_MAX).find_map(|(rank, request)| {
+            let source = self.choose_source(&request.payer, request.whole, request.whole, rank);
+            let fits_small_reserve =
+                request.size == SizeClass::Small && self.small_reserve_free >= request.whole;
+            (source.is_some() || fits_small_reserve).then(|| request.waker.clone())
         })
     }
 
-    /// The bytes of the open part that requests may take, which is what deliveries leave of it.
-    pub(super) fn free(&self) -> i64 {
-        self.open - signed(self.deliveries.used())
+    /// The bytes of the general pool that requests may take, which is what messages for consumers leave of it.
+    pub(super) fn available_bytes(&self) -> i64 {
+        self.general_free - saturating_i64(self.deliveries.used())
     }
 
-    /// Which part of the budget would provide `more` bytes; `None` if the request has to wait. The
-    /// reserve lends the `whole` rest of a request or nothing. A request larger than the reserve may
-    /// borrow when nobody else does.
-    pub(super) fn source(
+    /// Chooses the part of the budget that provides memory for a request; `None` if the request has to wait.
+    ///
+    /// The general pool provides the `extra_bytes` that are needed now, within the user's limit. Otherwise the reserve lends all `remaining_bytes` of the request, if its `rank` in the wait queues allows that. A request larger than the reserve may borrow when nobody else does. One priority request at a time may overdraw the reserve, so that some request can always finish.
+    pub(super) fn choose_source(
         &self,
-        payer: &Payer,
-        more: i64,
-        whole: i64,
-        turn: Turn,
-    ) -> Option<Source> {
-        let free = self.free();
-        if free >= more && payer.may_take(more, free) {
-            return Some(Source::Open);
+        quota_owner: &Payer,
+        extra_bytes: i64,
+        remaining_bytes: i64,
+        rank: QueueRank,
+    ) -> Option<MemorySource> {
+        let free_bytes = self.available_bytes();
+        if free_bytes >= extra_bytes && quota_owner.allows_request_bytes(extra_bytes, free_bytes) {
+            return Some(MemorySource::General);
         }
 
-        let fits = self.spare >= whole;
-        match turn {
-            Turn::Now if fits || self.spare == self.reserve => Some(Source::Reserve),
-            Turn::Ahead if fits => Some(Source::Reserve),
-            Turn::Ahead if !self.is_overdrawn => Some(Source::Overdraft),
-            Turn::Later | Turn::Now | Turn::Ahead => None,
+        let fits_reserve = self.reserve_free >= remaining_bytes;
+        match rank {
+            QueueRank::Front if fits_reserve || self.reserve_free == self.reserve_size => {
+                Some(MemorySource::Reserve)
+            }
+            QueueRank::Priority if fits_reserve => Some(MemorySource::Reserve),
+            QueueRank::Priority if !self.is_overdrawn => Some(MemorySource::Overdraft),
+            QueueRank::Behind | QueueRank::Front | QueueRank::Priority => None,
         }
     }
 
-    pub(super) fn ticket(&mut self) -> u64 {
-        self.tickets += 1;
-        self.tickets
+    pub(super) fn next_sequence(&mut self) -> u64 {
+        self.last_sequence += 1;
+        self.last_sequence
     }
 }
 
 impl Tally {
-    /// Sets the count to `bytes`, even beyond the budget: the replies are in memory already.
+    /// Sets the size of the connection's unsent responses, even beyond the budget: they are in memory already.
+    #[deprecated = "RN:pub:2503793:count:set_bytes"]
     pub fn count(&mut self, bytes: usize) {
-        let more = signed(bytes) - self.bytes;
-        if more == 0 {
+        let added_bytes = saturating_i64(bytes) - self.bytes;
+        if added_bytes == 0 {
             return;
         }
-        self.bytes += more;
-        self.budget.change(|pool, replies| {
-            pool.open -= more;
-            replies.fetch_add(more, Ordering::Relaxed);
-            self.payer.add_replies(more);
+        self.bytes += added_bytes;
+        self.budget.update_pool(|pool, response_bytes| {
+            pool.general_free -= added_bytes;
+            response_bytes.fetch_add(added_bytes, Ordering::Relaxed);
+            self.quota_owner.add_response_bytes(added_bytes);
         });
     }
 
-    /// Waits until the connection may start a request. `bytes` is the size of its unsent replies. Each
-    /// connection that passes wakes the next, so they proceed one by one while there is room.
+    /// Waits until unsent responses leave enough of the memory budget for this connection to start a request. `bytes` is the size of its own unsent responses. Each connection that passes wakes the next, so they proceed one by one while there is memory.
+    #[deprecated = "RN:pub:8745777:poll_pass:poll_start_request"]
     pub fn poll_pass(&mut self, context: &mut Context<'_>, bytes: usize) -> Poll<()> {
         if self.ticket.is_none() && !self.budget.is_crowded() {
             return Poll::Ready(());
         }
 
         self.count(bytes);
-        let Tally { budget, payer, bytes, ticket } = self;
-        let free = budget.total() - budget.0.replies.load(Ordering::Relaxed);
-        let is_at_user_limit = budget.is_crowded() && free >= 0 && !payer.may_reply(free);
+        let Tally { budget, quota_owner, bytes, ticket } = self;
+        let free_bytes = budget.total() - budget.0.response_bytes.load(Ordering::Relaxed);
+        let is_at_user_limit = budget.is_crowded()
+            && free_bytes >= 0
+            && !quota_owner.is_within_response_limit(free_bytes);
         if is_at_user_limit && ticket.is_none() {
-            payer.note_share();
+            quota_owner.record_user_limit_hit();
         }
 
-        budget.change(|pool, _| {
-            let number = match ticket.take() {
-                Some(number) => {
-                    pool.blocked.leave(number);
-                    number
+        budget.update_pool(|pool, _| {
+            // A connection that has waited keeps its sequence number, also if it changes queues.
+            let sequence = match ticket.take() {
+                Some(sequence) => {
+                    pool.blocked.remove(sequence);
+                    sequence
                 }
-                None => pool.ticket(),
+                None => pool.next_sequence(),
             };
 
-            let has_replies = *bytes > 0 || is_at_user_limit;
-            let gate = if has_replies {
-                &mut pool.blocked.with_replies
+            // A user above its limit waits as if the responses of its other connections were this one's.
+            let backlog = if *bytes > 0 || is_at_user_limit {
+                ResponseBacklog::Unsent
             } else {
-                &mut pool.blocked.without_replies
+                ResponseBacklog::Empty
             };
-            let is_first = gate.keys().next().is_none_or(|first| *first > number);
-            if is_first && budget.has_room_for_replies(has_replies) {
+            let queue = match backlog {
+                ResponseBacklog::Unsent => &mut pool.blocked.with_responses,
+                ResponseBacklog::Empty => &mut pool.blocked.without_responses,
+            };
+            let is_first = queue.keys().next().is_none_or(|first| *first > sequence);
+            if is_first && budget.may_start_request(backlog) {
                 return Poll::Ready(());
             }
 
-            gate.insert(number, context.waker().clone());
-            *ticket = Some(number);
+            queue.insert(sequence, context.waker().clone());
+            *ticket = Some(sequence);
             Poll::Pending
         })
     }
 }
 
 impl BlockedConnections {
-    fn leave(&mut self, ticket: u64) {
-        self.without_replies.remove(&ticket);
-        self.with_replies.remove(&ticket);
+    fn remove(&mut self, ticket: u64) {
+        self.without_responses.remove(&ticket);
+        self.with_responses.remove(&ticket);
     }
 }
 
@@ -352,11 +411,11 @@ impl Drop for Tally {
     fn drop(&mut self) {
         self.count(0);
         if let Some(ticket) = self.ticket {
-            self.budget.change(|pool, _| pool.blocked.leave(ticket));
+            self.budget.update_pool(|pool, _| pool.blocked.remove(ticket));
         }
     }
 }
 
-pub(super) fn signed(bytes: usize) -> i64 {
+pub(super) fn saturating_i64(bytes: usize) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
 }

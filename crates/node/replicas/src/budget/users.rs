@@ -1,10 +1,10 @@
 //! What each user holds of the budget, and the order in which waiting requests are served.
 //!
-//! Each user has two wait queues, called lines: one for small requests, and one for the others. All clients without a login count as
-//! one user. The lines are served round-robin, so the first request of a line waits for at most one request of each other line.
-//! One more line, [`LineId::AHEAD`], is served before all of these.
+//! Each user has two wait queues: one for small requests, and one for the others. All unauthenticated clients count as
+//! one user. The queues are served round-robin, so the first request of a queue waits for at most one request of each other queue.
+//! One more queue, [`QueueId::PRIORITY`], is served before all of these.
 //!
-//! Invariants: no line is empty. The counters of a user change only under the lock of the budget.
+//! Invariants: no queue is empty. The counters of a user change only under the lock of the budget.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::AtomicI64;
@@ -15,106 +15,133 @@ use std::time::Duration;
 
 use env::clock::Deadline;
 
-/// How the requests that wait for memory fare.
+/// Statistics of the requests that wait for memory.
 #[derive(Clone, Copy, Debug, Default)]
+#[deprecated = "RN:pub:6420859:Pressure:MemoryWaitStats"]
 pub struct Pressure {
     /// The connections that wait.
     pub waiters: usize,
     /// For how long the oldest of them has waited.
     pub longest_wait: Duration,
-    /// For how long the line has not moved.
+    /// For how long the request at the front has not been served.
+    #[deprecated = "RN:pub:8665305:standstill:time_without_progress"]
     pub standstill: Duration,
 }
 
-/// What a request's place in the line entitles it to, beside the open part.
+/// The rank of a request that is first in its queue, which decides what it may take beside the general pool.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Turn {
+pub(super) enum QueueRank {
     /// Nothing, because another user is served first.
-    Later,
-    /// A loan.
-    Now,
-    /// A loan, and an overdraft if nobody else has one.
-    Ahead,
+    Behind,
+    /// A loan from the reserve.
+    Front,
+    /// A loan from the reserve, and an overdraft if nobody else has one.
+    Priority,
 }
 
-/// The user that a connection's memory is charged to. The default is a client without a login, which has no per-user limit.
+/// Small requests have wait queues and a reserve of their own, so that slow large ones do not hold them up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum SizeClass {
+    Large,
+    Small,
+}
+
+/// The user that a connection's memory is charged to. The default is an unauthenticated client, which has no per-user limit.
 #[derive(Clone, Debug, Default)]
-pub struct Payer(Option<Login>);
+#[deprecated = "RN:pub:5802467:Payer:QuotaOwner"]
+pub struct Payer(Option<AuthenticatedOwner>);
 
 #[derive(Clone, Debug)]
-struct Login {
-    user: Arc<User>,
+struct AuthenticatedOwner {
+    user: Arc<UserUsage>,
     protocol: &'static str,
 }
 
 #[derive(Debug)]
-struct User {
+struct UserUsage {
     principal: Arc<str>,
-    /// Identifies the user's line. Never 0, which stands for clients without a login.
-    number: u64,
-    /// The bytes of the open part that its requests hold.
-    requests: AtomicI64,
-    replies: AtomicI64,
+    /// Identifies the user's queues. Never 0, which stands for unauthenticated clients.
+    id: u64,
+    /// The bytes of the general pool that its requests hold.
+    request_bytes: AtomicI64,
+    response_bytes: AtomicI64,
 }
 
-/// The users that have connections.
+/// The memory usage of the users that have connections.
 #[derive(Debug, Default)]
-pub(super) struct Users {
-    by_principal: HashMap<Arc<str>, Weak<User>>,
-    last_number: u64,
+pub(super) struct UserTable {
+    by_principal: HashMap<Arc<str>, Weak<UserUsage>>,
+    last_id: u64,
     /// When the map reaches this size, the users without connections are removed.
-    sweep_at: usize,
+    prune_at_len: usize,
 }
 
-/// Identifies a line. A user has one for small requests, and one for the others.
+/// Identifies a wait queue. A user has one for small requests, and one for the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct LineId {
-    user: u64,
-    is_small: bool,
+pub(super) struct QueueId {
+    user_id: u64,
+    size: SizeClass,
 }
 
-/// A place in a line.
+/// A position in a wait queue.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Ticket {
-    pub line: LineId,
+pub(super) struct QueueTicket {
+    #[deprecated = "RN:pub:3667228:line:queue_id"]
+    pub line: QueueId,
+    #[deprecated = "RN:pub:3480270:number:sequence"]
     pub number: u64,
 }
 
 /// A waiting request, with the bytes that it still needs until its end.
 #[derive(Debug)]
 pub(super) struct WaitingRequest {
+    #[deprecated = "RN:pub:7350900:payer:quota_owner"]
     pub payer: Payer,
+    #[deprecated = "RN:pub:8327448:whole:remaining_bytes"]
     pub whole: i64,
-    pub is_small: bool,
+    pub size: SizeClass,
     pub waker: Waker,
-    since: Deadline,
+    queued_at: Deadline,
 }
 
-/// The requests that wait for memory.
+/// The queues of the requests that wait for memory, which are served round-robin.
 #[derive(Debug, Default)]
-pub(super) struct Lines {
-    by_position: BTreeMap<u64, Line>,
-    /// The round-robin position of each line.
-    positions: BTreeMap<LineId, u64>,
+pub(super) struct RequestQueues {
+    by_position: BTreeMap<u64, RequestQueue>,
+    /// The round-robin position of each queue.
+    positions: BTreeMap<QueueId, u64>,
     last_position: u64,
-    /// When the request whose turn it was has last been served, or the first one began to wait.
-    moved: Option<Deadline>,
+    /// When the request at the front has last been served, or the first one began to wait.
+    last_progress: Option<Deadline>,
 }
 
-/// By the number of the ticket, so in order of arrival.
-type Line = BTreeMap<u64, WaitingRequest>;
+/// By the sequence number of the ticket, so in order of arrival.
+type RequestQueue = BTreeMap<u64, WaitingRequest>;
 
-/// The position of [`LineId::AHEAD`]. All other lines have higher ones.
-const AHEAD_POSITION: u64 = 0;
+/// The position of [`QueueId::PRIORITY`]. All other queues have higher ones.
+const PRIORITY_POSITION: u64 = 0;
 
-impl LineId {
+impl QueueId {
     /// For borrowers that need more, because they free the reserve only by reading on.
-    pub const AHEAD: LineId = LineId { user: u64::MAX, is_small: false };
+    #[deprecated = "RN:pub:8150572:AHEAD:PRIORITY"]
+    pub const AHEAD: QueueId = QueueId { user_id: u64::MAX, size: SizeClass::Large };
 }
 
 impl WaitingRequest {
-    pub fn new(payer: &Payer, whole: i64, is_small: bool, waker: &Waker) -> WaitingRequest {
-        WaitingRequest { payer: payer.clone(), whole, is_small, waker: waker.clone(), since: now() }
+    /// Describes a request that begins to wait for `remaining_bytes` of memory now.
+    pub fn new(
+        quota_owner: &Payer,
+        remaining_bytes: i64,
+        size: SizeClass,
+        waker: &Waker,
+    ) -> WaitingRequest {
+        WaitingRequest {
+            payer: quota_owner.clone(),
+            whole: remaining_bytes,
+            size,
+            waker: waker.clone(),
+            queued_at: now(),
+        }
     }
 }
 
@@ -122,66 +149,71 @@ fn now() -> Deadline {
     Deadline::after(Duration::ZERO)
 }
 
-impl Users {
-    /// The payer for `principal`. All connections of one user share its counters.
+impl UserTable {
+    /// Returns a handle that charges memory to `principal`. All connections of one user share its counters. `protocol` is for the log and the metrics.
+    #[deprecated = "RN:pub:6020715:payer:quota_owner"]
     pub fn payer(&mut self, principal: &Arc<str>, protocol: &'static str) -> Payer {
         let user = self.by_principal.get(principal).and_then(Weak::upgrade).unwrap_or_else(|| {
-            if self.by_principal.len() >= self.sweep_at {
-                self.by_principal.retain(|_, it| it.strong_count() > 0);
-                self.sweep_at = 2 * self.by_principal.len() + 64;
+            // Forget the users without connections whenever the map has doubled, which keeps the cost per insert constant.
+            if self.by_principal.len() >= self.prune_at_len {
+                self.by_principal.retain(|_, usage| usage.strong_count() > 0);
+                self.prune_at_len = 2 * self.by_principal.len() + 64;
             }
 
-            self.last_number += 1;
-            let number = self.last_number;
-            let user = Arc::new(User {
+            self.last_id += 1;
+            let id = self.last_id;
+            let user = Arc::new(UserUsage {
                 principal: principal.clone(),
-                number,
-                requests: AtomicI64::new(0),
-                replies: AtomicI64::new(0),
+                id,
+                request_bytes: AtomicI64::new(0),
+                response_bytes: AtomicI64::new(0),
             });
             self.by_principal.insert(principal.clone(), Arc::downgrade(&user));
             user
         });
-        Payer(Some(Login { user, protocol }))
+        Payer(Some(AuthenticatedOwner { user, protocol }))
     }
 }
 
 impl Payer {
-    pub(super) fn line(&self, is_small: bool) -> LineId {
-        LineId { user: self.0.as_ref().map_or(0, |it| it.user.number), is_small }
+    pub(super) fn queue_id(&self, size: SizeClass) -> QueueId {
+        QueueId { user_id: self.0.as_ref().map_or(0, |owner| owner.user.id), size }
     }
 
-    /// The bytes that the user's requests hold. `None` without a login.
-    pub(super) fn requests(&self) -> Option<i64> {
-        self.0.as_ref().map(|it| it.user.requests.load(Relaxed))
+    /// The bytes that the user's requests hold. `None` for an unauthenticated client.
+    pub(super) fn request_bytes(&self) -> Option<i64> {
+        self.0.as_ref().map(|owner| owner.user.request_bytes.load(Relaxed))
     }
 
-    pub(super) fn add_requests(&self, bytes: i64) {
-        if let Some(login) = &self.0 {
-            login.user.requests.fetch_add(bytes, Relaxed);
+    pub(super) fn add_request_bytes(&self, bytes: i64) {
+        if let Some(owner) = &self.0 {
+            owner.user.request_bytes.fetch_add(bytes, Relaxed);
         }
     }
 
-    pub(super) fn add_replies(&self, bytes: i64) {
-        if let Some(login) = &self.0 {
-            login.user.replies.fetch_add(bytes, Relaxed);
+    pub(super) fn add_response_bytes(&self, bytes: i64) {
+        if let Some(owner) = &self.0 {
+            owner.user.response_bytes.fetch_add(bytes, Relaxed);
         }
     }
 
-    /// Whether the user's requests may take `more` of the `free` bytes without exceeding the per-user limit.
-    pub(super) fn may_take(&self, more: i64, free: i64) -> bool {
-        self.requests().is_none_or(|held| is_within_share(held, more, free))
+    /// Whether the user's requests may take `extra_bytes` out of `free_bytes` without exceeding the per-user limit.
+    pub(super) fn allows_request_bytes(&self, extra_bytes: i64, free_bytes: i64) -> bool {
+        self.request_bytes()
+            .is_none_or(|user_bytes| is_within_user_limit(user_bytes, extra_bytes, free_bytes))
     }
 
-    /// Whether the user's replies are within the per-user limit, given that `free` bytes of the budget hold no reply.
-    pub(super) fn may_reply(&self, free: i64) -> bool {
-        self.0.as_ref().is_none_or(|it| is_within_share(it.user.replies.load(Relaxed), 0, free))
+    /// Whether the user's responses are within the per-user limit, given that `free_bytes` of the budget hold no response.
+    pub(super) fn is_within_response_limit(&self, free_bytes: i64) -> bool {
+        self.0.as_ref().is_none_or(|owner| {
+            is_within_user_limit(owner.user.response_bytes.load(Relaxed), 0, free_bytes)
+        })
     }
 
-    /// Logs and counts that the user has to wait because of its per-user limit.
+    /// Logs and counts that the user has to wait because of its per-user memory limit.
     #[cold]
-    pub(super) fn note_share(&self) {
-        if let Some(Login { user, protocol }) = &self.0 {
+    pub(super) fn record_user_limit_hit(&self) {
+        if let Some(AuthenticatedOwner { user, protocol }) = &self.0 {
             let limit =
                 format_args!("{} has its share of queued.max.request.bytes", user.principal);
             crate::refusals::note(protocol, &limit);
@@ -189,112 +221,126 @@ impl Payer {
     }
 }
 
-fn is_within_share(held: i64, more: i64, free: i64) -> bool {
-    let [held, more, free] = [held, more, free].map(|it| usize::try_from(it).unwrap_or(0));
-    share::admits((held, held.saturating_add(free)), more, || held)
+/// Whether a user that holds `user_bytes` may take `extra_bytes`. Its limit is a share of what the other users leave.
+fn is_within_user_limit(user_bytes: i64, extra_bytes: i64, free_bytes: i64) -> bool {
+    let [user_bytes, extra_bytes, free_bytes] =
+        [user_bytes, extra_bytes, free_bytes].map(|bytes| usize::try_from(bytes).unwrap_or(0));
+    share::admits((user_bytes, user_bytes.saturating_add(free_bytes)), extra_bytes, || user_bytes)
 }
 
-impl Lines {
+impl RequestQueues {
     pub fn is_empty(&self) -> bool {
         self.by_position.is_empty()
     }
 
-    /// Whether a request of this payer waits.
-    pub fn has(&self, payer: &Payer) -> bool {
-        [true, false].into_iter().any(|is_small| self.positions.contains_key(&payer.line(is_small)))
+    /// Whether a request of this user waits.
+    #[deprecated = "RN:pub:555800:has:has_request_of"]
+    pub fn has(&self, quota_owner: &Payer) -> bool {
+        let sizes = [SizeClass::Small, SizeClass::Large];
+        sizes.into_iter().any(|size| self.positions.contains_key(&quota_owner.queue_id(size)))
     }
 
-    /// `None` if an earlier request waits in `line` before the one with `ticket`. A new request has
-    /// no ticket.
-    pub fn turn_of(&self, line: LineId, ticket: Option<Ticket>) -> Option<Turn> {
-        let Some(position) = self.positions.get(&line) else {
-            return Some(match line {
-                LineId::AHEAD => Turn::Ahead,
-                _ if self.is_empty() => Turn::Now,
-                _ => Turn::Later,
+    /// The rank of a request among those that wait for memory: in the priority queue, at the front of the round-robin order, or behind another queue. `None` if an earlier request waits in its own queue. A new request has no `ticket`.
+    #[deprecated = "RN:pub:8631113:turn_of:rank_of"]
+    pub fn turn_of(&self, queue_id: QueueId, ticket: Option<QueueTicket>) -> Option<QueueRank> {
+        let Some(position) = self.positions.get(&queue_id) else {
+            // The queue is empty, so the request would be its first.
+            return Some(match queue_id {
+                QueueId::AHEAD => QueueRank::Priority,
+                _ if self.is_empty() => QueueRank::Front,
+                _ => QueueRank::Behind,
             });
         };
-        let first = self.by_position.get(position)?.keys().next().copied();
-        (first == ticket.map(|ticket| ticket.number)).then(|| self.turn_at(*position))
+        let first_sequence = self.by_position.get(position)?.keys().next().copied();
+        (first_sequence == ticket.map(|ticket| ticket.number)).then(|| self.rank_at(*position))
     }
 
-    fn turn_at(&self, position: u64) -> Turn {
-        if position == AHEAD_POSITION {
-            Turn::Ahead
+    /// The rank of the queue at this position of the round-robin order.
+    fn rank_at(&self, position: u64) -> QueueRank {
+        if position == PRIORITY_POSITION {
+            QueueRank::Priority
         } else if self.by_position.keys().next() == Some(&position) {
-            Turn::Now
+            QueueRank::Front
         } else {
-            Turn::Later
+            QueueRank::Behind
         }
     }
 
-    /// The first request of each line, in the order in which the lines are served.
-    pub fn heads(&self) -> impl Iterator<Item = (Turn, &WaitingRequest)> {
-        let lines = self.by_position.iter();
-        lines.filter_map(|(position, line)| Some((self.turn_at(*position), line.values().next()?)))
+    /// The first request of each queue, in the order in which the queues are served.
+    pub fn heads(&self) -> impl Iterator<Item = (QueueRank, &WaitingRequest)> {
+        let queues = self.by_position.iter();
+        queues
+            .filter_map(|(position, queue)| Some((self.rank_at(*position), queue.values().next()?)))
     }
 
-    /// Adds a request to its line, or updates it there. A new line gets the last turn.
-    pub fn join(&mut self, ticket: Ticket, mut request: WaitingRequest) {
+    /// Adds a request that waits for memory to its queue, or updates it there and keeps its waiting time. A new queue goes to the end of the round-robin order.
+    #[deprecated = "RN:pub:190284:join:enqueue"]
+    pub fn join(&mut self, ticket: QueueTicket, mut request: WaitingRequest) {
         if self.is_empty() {
-            self.moved = Some(request.since);
+            self.last_progress = Some(request.queued_at);
         }
 
-        let known = self.positions.get(&ticket.line).copied();
-        let position = known.unwrap_or_else(|| self.new_position(ticket.line));
+        let existing_position = self.positions.get(&ticket.line).copied();
+        let position = existing_position.unwrap_or_else(|| self.new_position(ticket.line));
         self.positions.insert(ticket.line, position);
 
-        let line = self.by_position.entry(position).or_default();
-        if let Some(earlier) = line.get(&ticket.number) {
-            request.since = earlier.since;
+        let queue = self.by_position.entry(position).or_default();
+        if let Some(queued_request) = queue.get(&ticket.number) {
+            request.queued_at = queued_request.queued_at;
         }
-        line.insert(ticket.number, request);
+        queue.insert(ticket.number, request);
     }
 
-    /// Removes a request that has got its memory. The rest of its line goes behind all others.
-    pub fn serve(&mut self, ticket: Ticket, turn: Turn) {
-        // Requests that pass the first one must not hide that this one is stuck.
-        let has_ordinary_line = self.by_position.keys().any(|at| *at != AHEAD_POSITION);
-        if turn == Turn::Now || !has_ordinary_line {
-            self.moved = Some(now());
+    /// Removes a request that has got its memory. The rest of its queue goes to the end of the round-robin order.
+    #[deprecated = "RN:pub:8414989:serve:remove_served"]
+    pub fn serve(&mut self, ticket: QueueTicket, rank: QueueRank) {
+        // Only serving the request at the front counts as progress. Those that pass it must not hide that it is stuck.
+        let has_ordinary_queue =
+            self.by_position.keys().any(|position| *position != PRIORITY_POSITION);
+        if rank == QueueRank::Front || !has_ordinary_queue {
+            self.last_progress = Some(now());
         }
 
         self.leave(ticket);
         if let Some(position) = self.positions.remove(&ticket.line)
-            && let Some(line) = self.by_position.remove(&position)
+            && let Some(queue) = self.by_position.remove(&position)
         {
             let position = self.new_position(ticket.line);
             self.positions.insert(ticket.line, position);
-            self.by_position.insert(position, line);
+            self.by_position.insert(position, queue);
         }
     }
 
-    /// Removes a request. Its line keeps its turn.
-    pub fn leave(&mut self, ticket: Ticket) -> Option<WaitingRequest> {
+    /// Removes a waiting request. Its queue keeps its position in the round-robin order, unless it becomes empty.
+    #[deprecated = "RN:pub:16967:leave:remove"]
+    pub fn leave(&mut self, ticket: QueueTicket) -> Option<WaitingRequest> {
         let position = *self.positions.get(&ticket.line)?;
-        let line = self.by_position.get_mut(&position)?;
-        let request = line.remove(&ticket.number);
-        if line.is_empty() {
+        let queue = self.by_position.get_mut(&position)?;
+        let request = queue.remove(&ticket.number);
+        if queue.is_empty() {
             self.by_position.remove(&position);
             self.positions.remove(&ticket.line);
         }
         request
     }
 
+    /// How many requests wait for memory, and for how long.
+    #[deprecated = "RN:pub:9271941:pressure:wait_stats"]
     pub fn pressure(&self) -> Pressure {
-        let Some(oldest) = self.heads().map(|(_, request)| request.since).min() else {
+        let Some(oldest) = self.heads().map(|(_, request)| request.queued_at).min() else {
             return Pressure::default();
         };
         Pressure {
-            waiters: self.by_position.values().map(Line::len).sum(),
+            waiters: self.by_position.values().map(RequestQueue::len).sum(),
             longest_wait: oldest.elapsed(),
-            standstill: self.moved.map_or(Duration::ZERO, Deadline::elapsed),
+            standstill: self.last_progress.map_or(Duration::ZERO, Deadline::elapsed),
         }
     }
 
-    fn new_position(&mut self, line: LineId) -> u64 {
-        if line == LineId::AHEAD {
-            return AHEAD_POSITION;
+    /// The round-robin position for a queue that is new or has just been served: behind all others, except for the priority queue.
+    fn new_position(&mut self, queue_id: QueueId) -> u64 {
+        if queue_id == QueueId::AHEAD {
+            return PRIORITY_POSITION;
         }
         self.last_position += 1;
         self.last_position

@@ -8,34 +8,38 @@ use archive::{Folder, MissingPart};
 use bucket::BucketError;
 use records::Offset;
 
-use super::{Job, RoundError, Tiers, folder_name};
+use super::{TieringError, TieringJob, Tiers, manifest_prefix};
 
 impl Tiers {
-    /// Checks now and then that the bucket still has all objects of a partition. Starts a download at the first gap, which finds and
-    /// reports the loss.
+    /// Checks now and then that the bucket still has all objects of a partition, by comparing its manifest with a listing. Starts a download at the first gap, which finds and reports the loss as a consumer's read would.
     #[env::boxed]
-    pub(super) async fn check(&self, job: &mut Job, folder: &Folder) -> Result<(), RoundError> {
-        let Some(known) = job.partition.remote() else { return Ok(()) };
-        let Some(name) = &known.manifest else { return Ok(()) };
+    pub(super) async fn check_for_lost_objects(
+        &self,
+        job: &mut TieringJob,
+        prefix: &Folder,
+    ) -> Result<(), TieringError> {
+        let Some(remote_log) = job.partition.remote() else { return Ok(()) };
+        let Some(manifest_name) = &remote_log.manifest else { return Ok(()) };
         let downloads = &self.replicas.downloads;
-        let probe = |offset: i64| drop(downloads.object(name, Offset(offset)..Offset(offset)));
+        let start_download =
+            |offset: i64| drop(downloads.object(manifest_name, Offset(offset)..Offset(offset)));
 
         let env = &self.node().env;
         let now = env.clock.monotonic();
-        let mut lost = None;
-        downloads.review_losses(|folder, loss| {
-            if folder_name(&known) == Some(folder)
+        let mut lost_offset = None;
+        // Only inspects the known losses: returning true keeps each one.
+        downloads.review_losses(|loss_prefix, loss| {
+            if manifest_prefix(&remote_log) == Some(loss_prefix)
                 && matches!(loss.lack, MissingPart::Object | MissingPart::Entry)
             {
-                lost = Some(loss.offsets.start.0);
+                lost_offset = Some(loss.offsets.start.0);
             }
             true
         });
-        if let Some(offset) = lost {
-            // Probe the known loss again, because somebody may have put the object back. Then check again soon: the next one may be
-            // lost too.
-            probe(offset.max(known.start));
-            job.notes.next_check = Some(now);
+        if let Some(offset) = lost_offset {
+            // Download the known loss again, because somebody may have put the object back. Then check again soon: the next one may be lost too.
+            start_download(offset.max(remote_log.start));
+            job.state.next_check = Some(now);
             return Ok(());
         }
 
@@ -43,27 +47,32 @@ impl Tiers {
         let interval = self.node().config().remote.check_interval;
         let first_check =
             || now + interval / 1_000 * u32::try_from(env.random.next_u64() % 1_000).unwrap_or(0);
-        if now < *job.notes.next_check.get_or_insert_with(first_check) {
+        if now < *job.state.next_check.get_or_insert_with(first_check) {
             return Ok(());
         }
 
-        let Some(manifest) = self.manifest(job, folder, Some(&known)).await? else { return Ok(()) };
-        let present: HashSet<String> = folder.names().await?.into_iter().collect();
-        let mut intact_end = known.start;
+        let Some(manifest) = self.load_manifest(job, prefix, Some(&remote_log)).await? else {
+            return Ok(());
+        };
+        let listed_names: HashSet<String> = prefix.names().await?.into_iter().collect();
+        let mut intact_end = remote_log.start;
         loop {
-            match folder.find(&manifest, intact_end, i64::MIN).await {
-                Ok(Some(entry)) if entry.first <= intact_end && present.contains(&entry.name) => {
+            // `i64::MIN` accepts an object with any timestamp.
+            match prefix.find(&manifest, intact_end, i64::MIN).await {
+                Ok(Some(entry))
+                    if entry.first <= intact_end && listed_names.contains(&entry.name) =>
+                {
                     intact_end = entry.end;
                 }
-                // The next round tries again.
-                Err(failed @ BucketError::Failed(_)) => return Err(failed.into()),
+                // The next iteration tries again.
+                Err(error @ BucketError::Failed(_)) => return Err(error.into()),
                 _ => break,
             }
         }
 
-        job.notes.next_check = Some(now + interval);
-        if intact_end < known.end {
-            probe(intact_end);
+        job.state.next_check = Some(now + interval);
+        if intact_end < remote_log.end {
+            start_download(intact_end);
         }
         Ok(())
     }

@@ -1,6 +1,6 @@
-//! Pauses the cluster's deletions when a data directory runs in another place than before.
+//! Pauses the cluster's deletions when a data directory runs in another location than before.
 //!
-//! A clone of a disk has all that its original has, except its place: its address, its path and `remote.storage.owner.id`. Only a person
+//! A clone of a disk has all that its original has, except its location: its address, its path and `remote.storage.owner.id`. Only a person
 //! can tell whether a directory was moved or copied, and says so with `walser cluster adopt`.
 
 use metadata::{ConfigResource, Image, LOCATION_SETTING, Operation, Outcome};
@@ -8,49 +8,52 @@ use metadata::{ConfigResource, Image, LOCATION_SETTING, Operation, Outcome};
 use super::Tiers;
 
 impl Tiers {
-    /// Whether the metadata has this node's present place. Until then, the node deletes no object.
+    /// Whether the metadata has this node's present host and path. Until then, the node deletes no object in the bucket.
     pub(super) fn is_location_recorded(&self, image: &Image) -> bool {
-        self.recorded_location(image).is_some_and(|it| Some(it) == self.location(image).as_ref())
+        self.recorded_location(image)
+            .is_some_and(|recorded| Some(recorded) == self.current_location(image).as_ref())
     }
 
-    /// Records this node's place, and pauses the deletions in the same step if its directory had another one. A failure is repeated in
-    /// the next round.
+    /// Records this node's location (a checksum of its host, path and owner id) in the metadata, unless it is there already. If the same data directory had another one, it may be a clone, so the same step pauses the cluster's deletions in the bucket. A failure is left to the next call.
     pub(super) async fn record_location(&self) {
         let node = self.node();
         let image = node.image();
-        let Some(location) = self.location(&image).filter(|_| !self.is_location_recorded(&image))
+        let Some(location) =
+            self.current_location(&image).filter(|_| !self.is_location_recorded(&image))
         else {
             return;
         };
 
-        // A new directory has no original.
+        // A directory with a new id is no clone of anything.
         let has_moved = image.bucket_folder().is_some()
             && self
                 .recorded_location(&image)
-                .is_some_and(|it| directory_of(it) == directory_of(&location));
-        let recorded = node.submit(Operation::record_location(node.id, location, has_moved)).await;
-        if has_moved && matches!(recorded, Ok(Outcome::ConfigsAltered(_))) {
+                .is_some_and(|recorded| directory_id_of(recorded) == directory_id_of(&location));
+        let result = node.submit(Operation::record_location(node.id, location, has_moved)).await;
+        if has_moved && matches!(result, Ok(Outcome::ConfigsAltered(_))) {
             tracing::warn!(
                 "this data directory has run in another place, so the cluster deletes no objects. If it is no clone, run 'walser cluster adopt'"
             );
         }
     }
 
-    /// The id of this node's first directory, a colon, and a checksum of its place.
-    fn location(&self, image: &Image) -> Option<String> {
+    /// Describes where this node's data directory runs, to recognize a clone of it: the id of its first log directory, a colon, and a checksum of its host, path and `remote.storage.owner.id`. `None` until the node is registered.
+    fn current_location(&self, image: &Image) -> Option<String> {
         let node = self.node();
         let config = node.config();
-        let home = image.directories(node.id).first()?;
+        let first_dir = image.directories(node.id).first()?;
         let endpoints = &image.broker(node.id)?.endpoints;
-        let for_nodes = endpoints.iter().find(|endpoint| endpoint.name == config.node_listener);
-        let host = for_nodes.or(endpoints.first()).map_or("", |endpoint| &endpoint.host);
+        let inter_broker_endpoint =
+            endpoints.iter().find(|endpoint| endpoint.name == config.node_listener);
+        let host =
+            inter_broker_endpoint.or(endpoints.first()).map_or("", |endpoint| &endpoint.host);
 
-        let path = std::path::absolute(&home.path).ok()?;
-        let place = format!("{host} {} {}", path.display(), config.remote.owner_id);
+        let path = std::path::absolute(&first_dir.path).ok()?;
+        let description = format!("{host} {} {}", path.display(), config.remote.owner_id);
         Some(format!(
             "{}:{:08x}",
-            home.id.simple(),
-            records::crc::crc32c_parts(&[place.as_bytes()])
+            first_dir.id.simple(),
+            records::crc::crc32c_parts(&[description.as_bytes()])
         ))
     }
 
@@ -59,6 +62,6 @@ impl Tiers {
     }
 }
 
-fn directory_of(location: &str) -> Option<&str> {
+fn directory_id_of(location: &str) -> Option<&str> {
     location.split(':').next()
 }

@@ -3,7 +3,7 @@
 //! A follower deletes what its leader has deleted, and a new replica begins where its leader's log does. So the leader decides for all
 //! replicas: it frees uploaded segments only while they share its bucket. Otherwise that bucket may be a directory on its own disk.
 //!
-//! Nothing is stored. After a start, the rounds find it out again.
+//! Nothing is stored. After a start, the upload loop finds it out again.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,34 +12,32 @@ use metadata::{Image, NodeId};
 use records::Offset;
 use replication::Partition;
 
-use super::notes::Marker;
-use super::{Job, Tiers};
+use super::state::MarkerState;
+use super::{TieringJob, Tiers};
 use crate::replicas::Replicas;
-use crate::requests::FindMarker;
+use crate::requests::CheckBucketMarker;
 
-/// How long a round waits for the answer of another node. The previous answer stays in force after that.
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+/// How long an iteration waits for the response of another node. The previous response stays in force after that.
+const MARKER_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Replicas {
-    /// What `node`, which may be this one, is known to have found.
-    pub(crate) fn marker_at(&self, node: NodeId) -> Marker {
+    /// Whether `node`, which may be this one, is known to have found the cluster's marker object in its bucket.
+    pub(crate) fn marker_state_of(&self, node: NodeId) -> MarkerState {
         if node == self.node.id && self.downloads.bucket().is_none() {
-            return Marker::Missing;
+            return MarkerState::Missing;
         }
-        self.markers.lock().get(&node).copied().unwrap_or(Marker::Unknown)
+        self.bucket_markers.lock().get(&node).copied().unwrap_or(MarkerState::Unknown)
     }
 
-    /// The followers of this node's tiered partitions whose last answer was that they have another bucket, or none. They hold back
-    /// local retention, also after they have stopped.
+    /// The followers of this node's tiered partitions whose last response was that they have another bucket, or none. They hold back local retention, also after they have stopped.
     #[must_use]
     pub fn followers_without_bucket(&self) -> BTreeSet<NodeId> {
-        let markers = self.markers.lock();
-        let missing = markers.iter().filter(|(_, marker)| **marker == Marker::Missing);
+        let markers = self.bucket_markers.lock();
+        let missing = markers.iter().filter(|(_, marker)| **marker == MarkerState::Missing);
         missing.map(|(node, _)| *node).filter(|node| *node != self.node.id).collect()
     }
 
-    /// The offset below which a partition's segments may be deleted, or `None` if the metadata has no range in the bucket for it.
-    /// `local_start` is the start of its local log.
+    /// The offset below which a tiered partition's local segments may be deleted. That is the end of the uploaded records if all replicas have the same bucket. `None` if the metadata has no range in the bucket for the partition. `local_start` is the start of its local log.
     pub(crate) fn deletable_end(
         &self,
         partition: &Partition,
@@ -51,58 +49,67 @@ impl Replicas {
             return Some(uploaded_end);
         }
 
-        // Only what retention over both tiers, or a trim, has removed.
+        // A replica may be unable to read the uploads, so delete only what retention over both tiers, or `DeleteRecords`, has removed.
         Some(Offset(remote.start).max(local_start).min(uploaded_end))
     }
 
-    /// Whether this node and the other replicas of a partition have the cluster's bucket.
+    /// Whether this node and the other replicas of a partition use the same bucket, as shown by the cluster's marker object in it. Only then may uploaded records leave the local disks.
     fn is_bucket_shared(&self, partition: &Partition) -> bool {
         let image = self.node.image();
         let replicas = replicas_of(&image, partition);
-        let is_directory = self.downloads.bucket().is_some_and(|it| it.url().starts_with("file:"));
-        let has_witness = replicas
+        let is_file_bucket =
+            self.downloads.bucket().is_some_and(|bucket| bucket.url().starts_with("file:"));
+        let is_confirmed_by_peer = replicas
             .iter()
-            .any(|node| *node != self.node.id && self.marker_at(*node) == Marker::Found);
+            .any(|node| *node != self.node.id && self.marker_state_of(*node) == MarkerState::Found);
 
-        let agrees = |node: &NodeId| match self.marker_at(*node) {
-            Marker::Found => true,
-            Marker::Missing => false,
+        let allows_deletion = |node: &NodeId| match self.marker_state_of(*node) {
+            MarkerState::Found => true,
+            MarkerState::Missing => false,
             // The disks must not fill because a node is down. But only another node can show that a directory is not on this one's disk.
-            Marker::Unknown => !image.is_alive(*node) && (has_witness || !is_directory),
+            MarkerState::Unknown => {
+                !image.is_alive(*node) && (is_confirmed_by_peer || !is_file_bucket)
+            }
         };
-        self.marker_at(self.node.id) == Marker::Found && replicas.iter().all(agrees)
+        self.marker_state_of(self.node.id) == MarkerState::Found
+            && replicas.iter().all(allows_deletion)
     }
 }
 
 impl Tiers {
-    /// Notes what this node has found in its own bucket.
-    pub(super) fn note_marker(&self, marker: Marker) {
-        self.replicas.markers.lock().insert(self.node().id, marker);
+    /// Records whether this node has found the cluster's marker object in its bucket.
+    pub(super) fn record_local_marker(&self, marker: MarkerState) {
+        self.replicas.bucket_markers.lock().insert(self.node().id, marker);
     }
 
-    /// Asks the other replicas of the jobs' partitions what they have found. Forgets the answers of all other nodes.
+    /// Requests from the live followers of the jobs' partitions whether their bucket has the cluster's marker object, and records the responses. Forgets those of nodes that no longer have such a replica.
     #[env::boxed]
-    pub(super) async fn ask_for_markers(&self, jobs: &[Job]) {
-        let own = self.node().id;
+    pub(super) async fn refresh_follower_markers(&self, jobs: &[TieringJob]) {
+        let local_id = self.node().id;
         let image = self.node().image();
         let mut nodes: BTreeSet<NodeId> = BTreeSet::new();
         for job in jobs {
             nodes.extend(replicas_of(&image, &job.partition).iter().copied());
         }
-        self.replicas.markers.lock().retain(|node, _| *node == own || nodes.contains(node));
+        self.replicas
+            .bucket_markers
+            .lock()
+            .retain(|node, _| *node == local_id || nodes.contains(node));
 
-        let mut questions = Vec::new();
+        let mut calls = Vec::new();
         for node in nodes {
-            if node != own && image.is_alive(node) {
-                questions.push(self.ask_for_marker(node));
+            if node != local_id && image.is_alive(node) {
+                calls.push(self.refresh_marker_of(node));
             }
         }
-        futures_util::future::join_all(questions).await;
+        futures_util::future::join_all(calls).await;
     }
 
-    async fn ask_for_marker(&self, node: NodeId) {
-        if let Ok(marker) = self.node().link().call(node, &FindMarker, ANSWER_WITHIN).await {
-            self.replicas.markers.lock().insert(node, marker);
+    async fn refresh_marker_of(&self, node: NodeId) {
+        if let Ok(marker) =
+            self.node().link().call(node, &CheckBucketMarker, MARKER_CHECK_TIMEOUT).await
+        {
+            self.replicas.bucket_markers.lock().insert(node, marker);
         }
     }
 }
@@ -110,6 +117,6 @@ impl Tiers {
 /// The nodes that have a replica of a partition.
 fn replicas_of<'a>(image: &'a Image, partition: &Partition) -> &'a [NodeId] {
     let id = partition.id();
-    let known = image.topic_by_id(id.topic_id).and_then(|it| it.partition(id.index));
-    known.map(|it| &*it.replicas).unwrap_or_default()
+    let assignment = image.topic_by_id(id.topic_id).and_then(|topic| topic.partition(id.index));
+    assignment.map(|partition_image| &*partition_image.replicas).unwrap_or_default()
 }

@@ -7,28 +7,28 @@ use log::LogConfig;
 use metadata::{Remote, Tier};
 use records::{Offset, Timestamp};
 
-use super::{Job, RoundError, Tiers, submit};
+use super::{TieringError, TieringJob, Tiers, submit_tier_change};
 
 impl Tiers {
-    /// Applies retention to a partition's objects in the bucket, if this node may decide that now.
-    pub(super) async fn retain_objects(
+    /// Applies retention to a partition's objects in tiered storage. Does nothing if it has none, or while this node may not apply retention.
+    pub(super) async fn apply_remote_retention(
         &self,
-        job: &Job,
-        folder: &Folder,
-    ) -> Result<(), RoundError> {
-        match job.partition.remote().filter(|it| it.manifest.is_some()) {
-            Some(known) if self.node().may_apply_retention(&job.partition) => {
-                self.drop_objects(job, folder, &known, &job.partition.config()).await
+        job: &TieringJob,
+        prefix: &Folder,
+    ) -> Result<(), TieringError> {
+        match job.partition.remote().filter(|remote_log| remote_log.manifest.is_some()) {
+            Some(remote_log) if self.node().may_apply_retention(&job.partition) => {
+                self.expire_objects(job, prefix, &remote_log, &job.partition.config()).await
             }
             _ => Ok(()),
         }
     }
 
-    /// Applies retention to the segments that are not uploaded, and moves the local log start up to the partition's. Needs no bucket.
-    pub(super) async fn retain_segments(&self, job: &Job) -> Result<(), RoundError> {
+    /// Applies retention to a tiered partition's segments that are not uploaded, and deletes the local segments below the partition's log start. Works while the bucket is unavailable.
+    pub(super) async fn apply_local_retention(&self, job: &TieringJob) -> Result<(), TieringError> {
         let partition = &job.partition;
         if self.node().may_apply_retention(partition) {
-            self.drop_segments(job).await?;
+            self.expire_local_segments(job).await?;
         }
 
         let start = partition.log_start().min(partition.high_watermark());
@@ -39,85 +39,92 @@ impl Tiers {
         Ok(())
     }
 
-    /// Moves the log start offset in the metadata past the objects that have expired by age or size.
-    async fn drop_objects(
+    /// Moves a partition's log start offset in the metadata past the objects in tiered storage that have expired by age or size. The objects are deleted later. `remote_log` is what the metadata says about them now.
+    async fn expire_objects(
         &self,
-        job: &Job,
-        folder: &Folder,
-        known: &Remote,
+        job: &TieringJob,
+        prefix: &Folder,
+        remote_log: &Remote,
         config: &LogConfig,
-    ) -> Result<(), RoundError> {
+    ) -> Result<(), TieringError> {
         let now_ms = self.node().env.clock.wall_ms();
-        let local_bytes = job.notes.backlog.bytes_beside(known);
+        let local_bytes = job.state.backlog.local_only_bytes(remote_log);
         // Whether an object with this time and size has expired. `bytes` is the size of it and of all later objects.
-        let is_due = |(newest_ms, size): (i64, u64), bytes: u64| {
+        let has_expired = |(newest_ms, size): (i64, u64), bytes: u64| {
             let age = u64::try_from(now_ms.saturating_sub(newest_ms)).unwrap_or(0);
-            let is_large = config
+            let exceeds_size = config
                 .retention_bytes
-                .is_some_and(|most| bytes.saturating_sub(size) + local_bytes >= most);
+                .is_some_and(|max| bytes.saturating_sub(size) + local_bytes >= max);
             config.cleanup.delete
-                && (is_large || config.retention_ms.is_some_and(|most| age > most))
+                && (exceeds_size || config.retention_ms.is_some_and(|max| age > max))
         };
-        if known.oldest.is_some_and(|oldest| !is_due(oldest, known.bytes)) {
+        // The metadata has the age and size of the oldest object, so the manifest is read only if that may have expired.
+        if remote_log.oldest.is_some_and(|oldest| !has_expired(oldest, remote_log.bytes)) {
             return Ok(());
         }
 
-        let Some(manifest) = self.manifest(job, folder, Some(known)).await? else { return Ok(()) };
-        let limit = self.limit(job).await?;
-        let mut start = known.start;
-        let mut bytes = folder.size_from(&manifest, start).await?;
+        let Some(manifest) = self.load_manifest(job, prefix, Some(remote_log)).await? else {
+            return Ok(());
+        };
+        let limit = self.retention_limit(job).await?;
+        let mut start = remote_log.start;
+        let mut bytes = prefix.size_from(&manifest, start).await?;
         let oldest = loop {
-            match folder.find(&manifest, start, i64::MIN).await? {
-                Some(it) if it.end <= limit.0 && is_due((it.newest_ms(), it.bytes), bytes) => {
-                    start = it.end;
-                    bytes = bytes.saturating_sub(it.bytes);
+            // `i64::MIN` accepts an object with any timestamp.
+            match prefix.find(&manifest, start, i64::MIN).await? {
+                Some(object)
+                    if object.end <= limit.0
+                        && has_expired((object.newest_ms(), object.bytes), bytes) =>
+                {
+                    start = object.end;
+                    bytes = bytes.saturating_sub(object.bytes);
                 }
-                other => break other.map(|it| (it.newest_ms(), it.bytes)),
+                other => break other.map(|object| (object.newest_ms(), object.bytes)),
             }
         };
 
-        let next = if start < known.end {
-            Remote { start, bytes, oldest, ..known.clone() }
+        let new_remote_log = if start < remote_log.end {
+            Remote { start, bytes, oldest, ..remote_log.clone() }
         } else {
-            known.trimmed(Offset(start))
+            remote_log.trimmed(Offset(start))
         };
 
         // Do not commit if the settings have changed meanwhile, because the new ones may retain more.
-        if next != *known
+        if new_remote_log != *remote_log
             && *job.partition.config() == *config
             && self.node().may_apply_retention(&job.partition)
         {
-            self.commit(job, Some(known), next).await?;
+            self.commit_remote_state(job, Some(remote_log), new_remote_log).await?;
         }
         Ok(())
     }
 
-    /// Drops expired segments that are not uploaded, as when uploads are off or fail. All that the bucket has is expired then too.
-    async fn drop_segments(&self, job: &Job) -> Result<(), RoundError> {
-        // A closed log is skipped: upkeep opens it when something in it is due.
+    /// Moves a tiered partition's log start offset past expired local segments that are not uploaded, as when uploads are off or fail. All that the bucket has is expired then too.
+    async fn expire_local_segments(&self, job: &TieringJob) -> Result<(), TieringError> {
+        // A closed log is skipped: periodic maintenance opens it when something in it is due.
         if job.partition.open_log().is_none() {
             return Ok(());
         }
 
-        let limit = self.limit(job).await?;
-        let end = self.with_log(job, move |partition, log| {
+        let limit = self.retention_limit(job).await?;
+        let find_new_start = self.with_log(job, move |partition, log| {
             let remote = partition
                 .remote()
-                .map_or_else(|| Remote::empty(0, Offset::ZERO), |it| (*it).clone());
+                .map_or_else(|| Remote::empty(0, Offset::ZERO), |remote_log| (*remote_log).clone());
             let end = log.expired_in_all_tiers(limit, Timestamp(remote.max_timestamp))?;
-            Ok(Some(end).filter(|it| *it > log.log_start() && it.0 > remote.end))
+            Ok(Some(end).filter(|end| *end > log.log_start() && end.0 > remote.end))
         });
 
-        match end.await?.filter(|end| *end > job.partition.log_start()) {
-            Some(end) => {
-                submit(self.node(), Tier::Trim(job.led, end.0)).await.map_err(RoundError::Transient)
-            }
+        match find_new_start.await?.filter(|end| *end > job.partition.log_start()) {
+            Some(end) => submit_tier_change(self.node(), Tier::Trim(job.leader_partition, end.0))
+                .await
+                .map_err(TieringError::Transient),
             None => Ok(()),
         }
     }
 
     /// The offset from which queues and delayed records still need the log, so that retention must not delete it.
-    async fn limit(&self, job: &Job) -> Result<Offset, RoundError> {
+    async fn retention_limit(&self, job: &TieringJob) -> Result<Offset, TieringError> {
         let observer = self.observer.clone();
         self.with_log(job, move |partition, log| Ok(observer.retention_limit(partition, log)?))
             .await

@@ -1,59 +1,62 @@
-//! What health and metrics show of the tiers of this node. It comes from the last round, and names no topic.
+//! What health and metrics show of tiered storage on this node. It comes from the last iteration, and names no topic.
 
 use std::time::Duration;
 
 use archive::MissingPart;
 
-use super::notes::{Failure, Status};
-use super::{Job, RoundError, Tiers, folder_name};
+use super::state::{Failure, Status};
+use super::{TieringError, TieringJob, Tiers, manifest_prefix};
 
 impl Tiers {
-    /// The state after the last round.
+    /// The state of tiered storage on this node after the last iteration of its upload loop.
     #[must_use]
     pub fn status(&self) -> Status {
         self.status.lock().clone()
     }
 
-    /// Updates the status after a round, and logs new failures and newly lost objects.
-    pub(super) async fn report(&self, jobs: &[Job], mut round_error: Option<RoundError>) {
-        let before = self.status();
+    /// Updates the status of tiered storage that health and metrics show, after an iteration over `jobs` that has ended with `error`. Logs when the bucket begins to fail or works again, and each object that a consumer has newly found missing.
+    pub(super) async fn update_status(&self, jobs: &[TieringJob], mut error: Option<TieringError>) {
+        let previous = self.status();
+        // A failed download counts as a failure of the bucket, unless there is a more serious error. Returning true keeps each loss.
         self.replicas.downloads.review_losses(|_, loss| {
             if loss.lack == MissingPart::Answer
-                && matches!(round_error, None | Some(RoundError::Transient(_)))
+                && matches!(error, None | Some(TieringError::Transient(_)))
             {
-                round_error = Some(loss.error.clone().into());
+                error = Some(loss.error.clone().into());
             }
             true
         });
 
-        let failure = match round_error {
-            Some(RoundError::Transient(reason)) => {
+        let failure = match error {
+            Some(TieringError::Transient(reason)) => {
                 tracing::debug!(%reason, "a round of tiered storage has ended early");
-                before.failure.clone()
+                previous.failure.clone()
             }
-            Some(round_error) => {
-                Some(self.failure(round_error.to_string(), before.failure.as_ref()).await)
+            Some(error) => {
+                Some(self.describe_failure(error.to_string(), previous.failure.as_ref()).await)
             }
             None => None,
         };
 
-        match (&before.failure, &failure) {
-            (None, Some(it)) => {
-                tracing::error!(reason = %it.reason, "the disks fill and readers of the history wait until this is repaired");
+        match (&previous.failure, &failure) {
+            (None, Some(new_failure)) => {
+                tracing::error!(reason = %new_failure.reason, "the disks fill and readers of the history wait until this is repaired");
             }
             (Some(_), None) => tracing::info!("the bucket works again"),
             _ => {}
         }
 
         let mut losses = Vec::new();
-        self.replicas.downloads.review_losses(|folder, loss| {
-            let is_hit = |job: &&Job| job.partition.remote().is_some_and(|it| folder_name(&it) == Some(folder) && it.start < loss.offsets.end.0);
-            let Some(id) = jobs.iter().find(is_hit).map(|it| it.partition.id()) else { return false };
+        // Forgets the losses that no longer affect a partition of `jobs`.
+        self.replicas.downloads.review_losses(|prefix, loss| {
+            let is_affected = |job: &&TieringJob| job.partition.remote().is_some_and(|remote_log| manifest_prefix(&remote_log) == Some(prefix) && remote_log.start < loss.offsets.end.0);
+            let Some(id) = jobs.iter().find(is_affected).map(|job| job.partition.id()) else { return false };
+            // A failed request is reported above, and a lost manifest is rebuilt.
             if matches!(loss.lack, MissingPart::Answer | MissingPart::List) {
                 return true;
             }
 
-            if before.losses.iter().all(|it| it.error != loss.error) {
+            if previous.losses.iter().all(|known_loss| known_loss.error != loss.error) {
                 tracing::error!(
                     topic = %id.topic, partition = id.index, from = %loss.offsets.start, end = %loss.offsets.end, error = %loss.error,
                     "readers stop at these records. Put the object back, move the readers past it, or trim the topic"
@@ -66,42 +69,45 @@ impl Tiers {
 
         let clock = &self.node().env.clock;
         let now = clock.monotonic();
-        let announced_ms = self.sweeping.lock().announced_ms;
+        let announced_ms = self.sweep_status.lock().deletion_announced_ms;
         let age = |time_ms: i64| {
             let age_ms = clock.wall_ms().saturating_sub(time_ms);
             Duration::from_millis(u64::try_from(age_ms).unwrap_or(0))
         };
         *self.status.lock() = Status {
-            lag_bytes: jobs.iter().map(|it| it.notes.backlog.bytes).sum(),
+            lag_bytes: jobs.iter().map(|job| job.state.backlog.bytes).sum(),
             failure,
             losses,
-            is_shared: now < self.sweeping.lock().shared_until,
+            is_shared: now < self.sweep_status.lock().clone_warning_until,
             deletion_announced_ago: announced_ms.map(age),
         };
     }
 
-    /// Describes a failure of the bucket, and estimates when the first disk will be full. `before` is the last round's, if it failed
-    /// too.
-    async fn failure(&self, reason: String, before: Option<&Failure>) -> Failure {
+    /// Describes a failure of the bucket, and estimates when the first disk will be full, from how much free space it has lost since the failure began. `previous` is the last iteration's failure, if it had one.
+    async fn describe_failure(&self, reason: String, previous: Option<&Failure>) -> Failure {
         let replicas = self.replicas.clone();
-        let free = move || {
+        let measure_free_bytes = move || {
             Vec::from_iter(
-                replicas.log_dirs.dirs().map(|it| it.space().map_or(0, |it| it.available)),
+                replicas.log_dirs.dirs().map(|dir| dir.space().map_or(0, |space| space.available)),
             )
         };
-        let free = self.replicas.cold_reads.run(free).await.unwrap_or_default();
+        let free_bytes = self.replicas.cold_reads.run(measure_free_bytes).await.unwrap_or_default();
         let now = self.node().env.clock.monotonic();
-        let began_at = before.map_or(now, |it| it.began_at);
-        let free_at_first = before.map_or(&free, |it| &it.free_at_first).clone();
+        let began_at = previous.map_or(now, |failure| failure.began_at);
+        let initial_free_bytes =
+            previous.map_or(&free_bytes, |failure| &failure.initial_free_bytes).clone();
 
         let seconds = now.saturating_sub(began_at).as_secs_f64();
         let reserve = self.node().config().log_dir_reserve_bytes.unwrap_or(0);
-        let lasts = |(then, free): (&u64, &u64)| {
-            let used = then.checked_sub(*free).filter(|it| *it > 0)?;
-            Duration::try_from_secs_f64(seconds * free.saturating_sub(reserve) as f64 / used as f64)
-                .ok()
+        let time_until_full = |(initial_bytes, free_bytes): (&u64, &u64)| {
+            let used_bytes = initial_bytes.checked_sub(*free_bytes).filter(|bytes| *bytes > 0)?;
+            Duration::try_from_secs_f64(
+                seconds * free_bytes.saturating_sub(reserve) as f64 / used_bytes as f64,
+            )
+            .ok()
         };
-        let disks_last = free_at_first.iter().zip(&free).filter_map(lasts).min();
-        Failure { reason, disks_last, began_at, free_at_first }
+        let time_until_disk_full =
+            initial_free_bytes.iter().zip(&free_bytes).filter_map(time_until_full).min();
+        Failure { reason, disks_last: time_until_disk_full, began_at, initial_free_bytes }
     }
 }

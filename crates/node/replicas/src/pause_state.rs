@@ -7,10 +7,11 @@ use records::Offset;
 use replication::Partition;
 use serde::{Deserialize, Serialize};
 
-/// A partition at its leader during a pause.
+/// The offsets of a partition at its leader, while a backup has paused its high watermark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PausedPartition {
     /// The partition and its leader epoch.
+    #[deprecated = "RN:pub:5468223:led:leader_partition"]
     pub led: PartitionAtEpoch,
     /// Its first offset.
     pub start: i64,
@@ -18,18 +19,19 @@ pub struct PausedPartition {
     pub end: Option<i64>,
 }
 
+/// The time in which a backup keeps the high watermarks of this node's partitions from moving.
 #[derive(Debug)]
 pub(crate) struct Pause {
     pub(crate) token: u64,
-    pub(crate) partitions: Vec<HeldPartition>,
+    pub(crate) partitions: Vec<PartitionSnapshot>,
 }
 
 /// One partition as it was when the pause began.
 #[derive(Debug)]
-pub(crate) struct HeldPartition {
+pub(crate) struct PartitionSnapshot {
     pub(crate) partition: Arc<Partition>,
     /// What the backup is told. Its `end` is the high watermark.
     pub(crate) report: PausedPartition,
     /// Records with `acks=1` are acknowledged up to here.
-    pub(crate) own_end: Offset,
+    pub(crate) leader_end: Offset,
 }

@@ -1,4 +1,4 @@
-//! What one round leaves for the next, and for health. A new leader needs none of it.
+//! What one iteration of tiered storage leaves for the next, and for health. A new leader needs none of it.
 
 use std::time::Duration;
 
@@ -8,11 +8,11 @@ use metadata::Remote;
 use records::Offset;
 use serde::{Deserialize, Serialize};
 
-/// What a node last found when it read the marker. A failed request changes nothing, so neither does an outage of the bucket.
+/// What a node last found when it read the cluster's marker object. A failed request changes nothing, so neither does an outage of the bucket.
 ///
 /// The order of the variants is part of the messages between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Marker {
+pub(crate) enum MarkerState {
     /// The node has not read it since its start.
     Unknown,
     /// The node's bucket is the cluster's.
@@ -21,25 +21,25 @@ pub(crate) enum Marker {
     Missing,
 }
 
-/// What a partition's job remembers between rounds, to save work.
+/// What a partition's job remembers between iterations, to save work.
 #[derive(Debug, Default)]
 pub(super) struct JobState {
-    pub(super) backlog: Backlog,
+    pub(super) backlog: UploadBacklog,
     /// The monotonic time of the next look for lost objects.
     pub(super) next_check: Option<Duration>,
     /// The monotonic time before which no listing looks for the objects of a hole.
     pub(super) next_listing: Duration,
-    /// The lowest epoch to use in the names of new objects. `None` until the bucket was asked.
-    pub(super) rank: Option<i32>,
+    /// The lowest epoch to use in the names of new objects. `None` until the bucket was listed.
+    pub(super) object_epoch_min: Option<i32>,
     /// Whether this leader has looked for uploads that the metadata does not know.
-    pub(super) has_compared: bool,
+    pub(super) has_checked_unknown_uploads: bool,
 }
 
 /// The records of a partition that wait for their upload.
 #[derive(Debug, Default)]
-pub(super) struct Backlog {
+pub(super) struct UploadBacklog {
     /// The end offset of the uploaded records when the backlog was measured.
-    pub(super) uploaded: Option<i64>,
+    pub(super) uploaded_end: Option<i64>,
     /// The offset up to which records can be uploaded now.
     pub(super) end: Offset,
     /// Its size by whole segments, with those that an open transaction or a delayed record holds up.
@@ -50,33 +50,35 @@ pub(super) struct Backlog {
     pub(super) empty_at: Option<Offset>,
 }
 
-impl Backlog {
-    /// The size of the local segments that are certainly not in `remote`. Zero if `remote` has grown since the measurement.
-    pub(super) fn bytes_beside(&self, remote: &Remote) -> u64 {
-        if self.uploaded == Some(remote.end) { self.local_bytes } else { 0 }
+impl UploadBacklog {
+    /// The size of the local segments that are certainly not in tiered storage, whose state is `remote`. Zero if `remote` has grown since the measurement.
+    pub(super) fn local_only_bytes(&self, remote: &Remote) -> u64 {
+        if self.uploaded_end == Some(remote.end) { self.local_bytes } else { 0 }
     }
 }
 
-/// The outcome of the last round of deletions.
+/// The outcome of the last iteration that deletes objects.
 #[derive(Debug, Default)]
 pub(super) struct SweepStatus {
     pub(super) failure: Option<BucketError>,
-    /// The monotonic time until which health says that another cluster uses the folder.
-    pub(super) shared_until: Duration,
-    /// While this cluster is read-only: the wall time of the oldest announcement that covers its records.
-    pub(super) announced_ms: Option<i64>,
+    /// The monotonic time until which health says that another cluster uses the same prefix.
+    pub(super) clone_warning_until: Duration,
+    /// While this cluster is read-only: the wall time of the oldest announced deletion that covers its records.
+    pub(super) deletion_announced_ms: Option<i64>,
 }
 
-/// The state after the last round.
+/// The state of tiered storage on this node after the last iteration.
 #[derive(Clone, Debug, Default)]
+#[deprecated = "RN:pub:1150856:Status:TieringStatus"]
 pub struct Status {
     /// The size of the segments that wait for their upload.
     pub lag_bytes: u64,
-    /// Set while the rounds or the downloads fail.
+    /// Set while the uploads or the downloads fail.
     pub failure: Option<Failure>,
     /// What readers have not found in the bucket, one for each partition.
     pub losses: Vec<Loss>,
     /// Whether this cluster and a clone have lately disagreed about a deletion.
+    #[deprecated = "RN:pub:2225780:is_shared:is_disputed_by_clone"]
     pub is_shared: bool,
     /// How long ago another cluster announced the deletion of records that this read-only cluster has.
     pub deletion_announced_ago: Option<Duration>,
@@ -84,13 +86,15 @@ pub struct Status {
 
 /// Why records do not reach the bucket, or do not come back.
 #[derive(Clone, Debug)]
+#[deprecated = "RN:pub:73973:Failure:BucketFailure"]
 pub struct Failure {
     /// The last error.
     pub reason: String,
     /// When the first disk will be full, at its rate since the failure began. `None` while none is filling.
+    #[deprecated = "RN:pub:8725721:disks_last:time_until_disk_full"]
     pub disks_last: Option<Duration>,
     /// The monotonic time at which the failure began.
     pub(super) began_at: Duration,
     /// The free bytes of each disk at that time.
-    pub(super) free_at_first: Vec<u64>,
+    pub(super) initial_free_bytes: Vec<u64>,
 }

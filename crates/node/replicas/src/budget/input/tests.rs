@@ -186,7 +186,7 @@ fn while_all_peers_keep_sending_all_messages_finish() {
             }
 
             let counted = usize::try_from(budget.total() - budget.left()).unwrap();
-            let held: usize = all.iter().map(|connection| connection.demand().held()).sum();
+            let held: usize = all.iter().map(|connection| connection.demand().total_bytes()).sum();
             assert!(counted <= total + overdraft, "seed {seed}: {counted} of {total} are taken");
             assert!(held <= counted + uncovered_max, "seed {seed}: {held} held, {counted} counted");
         }
