@@ -1,6 +1,6 @@
 //! The placement of replicas as operators see and control it: what each node has, which moves run, and which are planned.
 //!
-//! Any node answers. It asks the others for their disks and sizes, and plans as the [`crate::balancer`] does.
+//! Any node can respond. It requests the disks and sizes of the others, and plans as the [`crate::balancer`] does.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,14 +15,21 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::Cluster;
 
 /// How long a node may take to report its usage: with the sizes of its replicas, and without them.
-const SIZES_WITHIN: Duration = Duration::from_secs(5);
-const DISKS_WITHIN: Duration = Duration::from_millis(500);
+const REPLICA_SIZES_TIMEOUT: Duration = Duration::from_secs(5);
+const DISK_USAGE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The most planned moves that an overview counts.
-const PLANNED_MAX: usize = 100_000;
+const PLANNED_MOVES_MAX: usize = 100_000;
 
 /// The most moves of each kind that an overview lists.
-const LISTED_MAX: usize = 1_000;
+const LISTED_MOVES_MAX: usize = 1_000;
+
+/// What the nodes are to report about their storage.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum UsageDetail {
+    Disks,
+    DisksAndReplicaSizes,
+}
 
 /// What an operator tells the balancer to do.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,12 +63,13 @@ impl std::fmt::Display for BalanceCommand {
 
 /// The placement of a cluster at one time.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:6172941:Overview:BalanceOverview"]
 pub struct Overview {
     /// `balance.enable`.
     pub is_enabled: bool,
-    /// Whether a person has paused the balancer.
+    /// Whether an operator has paused the balancer.
     pub is_paused: bool,
-    /// Whether it is evening out the nodes.
+    /// Whether a rebalance is under way.
     pub is_evening: bool,
     /// What keeps moves from beginning, if anything does.
     pub obstacle: Option<String>,
@@ -81,12 +89,13 @@ pub struct Overview {
 
 /// The load of one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:6941759:NodeView:NodeLoad"]
 pub struct NodeView {
     /// The node.
     pub node: NodeId,
     /// Whether it is alive.
     pub is_alive: bool,
-    /// What a person wants of it.
+    /// Whether an operator has drained it or is removing it.
     pub service: Service,
     /// The partitions that it leads.
     pub leaders: u64,
@@ -94,7 +103,7 @@ pub struct NodeView {
     pub replicas: u64,
     /// Its replicas after all moves.
     pub replicas_after: u64,
-    /// Their size, if it has answered.
+    /// Their size, if it has responded.
     pub bytes: Option<u64>,
     /// How full its fullest disk is.
     pub disk_percent: Option<u64>,
@@ -102,6 +111,7 @@ pub struct NodeView {
 
 /// A move of one partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:9879976:MoveView:PartitionMove"]
 pub struct MoveView {
     /// The topic.
     pub topic: String,
@@ -127,151 +137,173 @@ pub(crate) struct PlanSnapshot {
 }
 
 impl Cluster {
-    /// Asks all live nodes for their disk usage and, with `with_sizes`, the sizes of their replicas. Omits nodes that do not answer.
-    pub(crate) async fn usages(&self, with_sizes: bool) -> BTreeMap<NodeId, NodeUsage> {
-        let mut asked = JoinSet::new();
-        let within = if with_sizes { SIZES_WITHIN } else { DISKS_WITHIN };
+    /// Requests the disk usage of all live nodes, and the sizes of their replicas if `detail` includes them. Omits nodes that do not respond.
+    pub(crate) async fn fetch_node_usage(
+        &self,
+        detail: UsageDetail,
+    ) -> BTreeMap<NodeId, NodeUsage> {
+        let mut calls = JoinSet::new();
+        let with_sizes = detail == UsageDetail::DisksAndReplicaSizes;
+        let timeout = if with_sizes { REPLICA_SIZES_TIMEOUT } else { DISK_USAGE_TIMEOUT };
         for node in
             self.node.image().brokers().filter(|broker| !broker.fenced).map(|broker| broker.id)
         {
             let replicas = self.replicas.clone();
-            asked.spawn(
-                async move { Some((node, replicas.usage_of(node, with_sizes, within).await?)) },
-            );
+            calls.spawn(async move {
+                Some((node, replicas.usage_of(node, with_sizes, timeout).await?))
+            });
         }
-        asked.join_all().await.into_iter().flatten().collect()
+        calls.join_all().await.into_iter().flatten().collect()
     }
 
-    /// The nodes that have been down for so long that their replicas are rebuilt elsewhere.
-    pub(crate) fn dead(&self) -> BTreeSet<NodeId> {
+    /// The nodes that have been down for so long that the balancer rebuilds their replicas elsewhere. Empty while the balancer is off.
+    pub(crate) fn dead_nodes(&self) -> BTreeSet<NodeId> {
         let config = self.node.config().balance;
         let now = self.node.env.clock.monotonic();
-        let is_dead = |since: Duration| {
+        let is_dead = |down_since: Duration| {
             config.is_enabled
-                && config.dead_after.is_some_and(|after| now.saturating_sub(since) >= after)
+                && config
+                    .dead_after
+                    .is_some_and(|timeout| now.saturating_sub(down_since) >= timeout)
         };
         self.down_since
             .lock()
             .iter()
-            .filter(|(_, since)| is_dead(**since))
+            .filter(|(_, down_since)| is_dead(**down_since))
             .map(|(node, _)| *node)
             .collect()
     }
 
-    /// Asks all nodes for their usage, and plans up to `moves_max` moves. With `evening`, the plan also evens out the nodes to that
-    /// tolerance. `None` if the process is ending.
-    pub(crate) async fn look(
+    /// Fetches the disk usage of all nodes, and plans up to `moves_max` moves of replicas: off dead, leaving or full nodes. With `rebalance`, the plan also evens out the nodes' loads to that tolerance. `None` if the process is ending.
+    pub(crate) async fn make_plan(
         &self,
-        evening: Option<Tolerance>,
+        rebalance: Option<Tolerance>,
         moves_max: usize,
     ) -> Option<PlanSnapshot> {
-        let usage =
-            self.usages(true).await.into_iter().map(|(node, used)| (node, used.usage)).collect();
+        let usage = self
+            .fetch_node_usage(UsageDetail::DisksAndReplicaSizes)
+            .await
+            .into_iter()
+            .map(|(node, report)| (node, report.usage))
+            .collect();
         let image = self.node.image();
         let config = self.node.config().balance;
-        let mut dead = self.dead();
-        dead.retain(|node| !image.is_alive(*node));
+        let mut dead_nodes = self.dead_nodes();
+        dead_nodes.retain(|node| !image.is_alive(*node));
 
-        let look = move || {
-            let sheds = config.is_enabled && image.balancing().is_awake;
+        let compute_plan = move || {
+            // An upgraded cluster keeps its placement until a node has joined or an operator has requested balancing.
+            let relieves_full_disks = config.is_enabled && image.balancing().is_awake;
             let plan = plan(
                 &image,
                 &Situation {
                     usage: &usage,
-                    dead: &dead,
+                    dead: &dead_nodes,
                     full_percent: config.full_percent,
-                    sheds,
-                    evening,
+                    sheds: relieves_full_disks,
+                    evening: rebalance,
                 },
                 moves_max,
             );
             PlanSnapshot { image, usage, plan }
         };
-        env::blocking(look).await.ok()
+        env::blocking(compute_plan).await.ok()
     }
 
-    /// The placement and its moves. With `as_if_asked`, these include what [`BalanceCommand::Rebalance`] would add.
+    /// Describes the placement of replicas, with the running and planned moves. With `as_if_asked`, these include what a requested rebalance would add, even if none is under way.
     #[env::boxed]
+    #[deprecated = "RN:pub:3034173:overview:balance_overview"]
     pub async fn overview(&self, as_if_asked: bool) -> Overview {
-        let evening = (as_if_asked || self.node.image().balancing().round.is_some())
+        let rebalance = (as_if_asked || self.node.image().balancing().round.is_some())
             .then_some(Tolerance::TIGHT);
-        let look = self.look(evening, PLANNED_MAX).await;
+        let snapshot = self.make_plan(rebalance, PLANNED_MOVES_MAX).await;
         let is_enabled = self.node.config().balance.is_enabled;
-        let describe =
-            move || look.map(|look| Overview { is_enabled, ..look.describe(evening.is_some()) });
+        let describe = move || {
+            snapshot.map(|snapshot| Overview { is_enabled, ..snapshot.to_overview(rebalance) })
+        };
         env::blocking(describe).await.ok().flatten().unwrap_or_default()
     }
 }
 
 impl PlanSnapshot {
-    /// Turns the plan into an overview for operators. `is_evening` says whether the plan includes moves that even out the nodes.
-    fn describe(&self, is_evening: bool) -> Overview {
+    /// Turns the plan into an overview for operators: the running and planned moves of replicas, and each node's load before and after them. `rebalance` is set if the plan includes moves that even out the nodes.
+    fn to_overview(&self, rebalance: Option<Tolerance>) -> Overview {
         let PlanSnapshot { image, plan, .. } = self;
-        let sizes = self.sizes_of_moving();
-        let mut nodes = self.nodes();
-        let running = plan.running.iter().filter_map(|it| {
-            let topic = image.topic_by_id(it.topic)?;
-            let moving = topic.reassignments.get(&it.partition)?;
-            let copied = it
+        let sizes = self.reassigned_replica_sizes();
+        let mut nodes = self.node_loads();
+        let running = plan.running.iter().filter_map(|running_move| {
+            let topic = image.topic_by_id(running_move.topic)?;
+            let reassignment = topic.reassignments.get(&running_move.partition)?;
+            let copied_bytes = running_move
                 .added
                 .iter()
-                .filter_map(|node| sizes.get(&(it.topic, it.partition, *node)))
+                .filter_map(|node| sizes.get(&(running_move.topic, running_move.partition, *node)))
                 .sum();
-            let from = moving.origin.to_vec();
-            let to = moving.target.to_vec();
-            let bytes = it.bytes * it.added.len() as u64;
+            let from = reassignment.origin.to_vec();
+            let to = reassignment.target.to_vec();
+            let bytes = running_move.bytes * running_move.added.len() as u64;
             Some(MoveView {
                 topic: topic.name.to_string(),
-                partition: it.partition,
+                partition: running_move.partition,
                 from,
                 to,
                 bytes,
-                copied,
+                copied: copied_bytes,
                 reason: None,
             })
         });
 
-        let planned = plan.moves.iter().filter(|it| it.reason != Reason::Cancel).filter_map(|it| {
-            let topic = image.topic_by_id(it.topic)?.name.to_string();
-            let bytes = it.bytes * it.added().count() as u64;
-            Some(MoveView {
-                topic,
-                partition: it.partition,
-                from: it.origin.to_vec(),
-                to: it.target.to_vec(),
-                bytes,
-                copied: 0,
-                reason: Some(it.reason),
-            })
-        });
+        let planned = plan
+            .moves
+            .iter()
+            .filter(|planned_move| planned_move.reason != Reason::Cancel)
+            .filter_map(|planned_move| {
+                let topic = image.topic_by_id(planned_move.topic)?.name.to_string();
+                let bytes = planned_move.bytes * planned_move.added().count() as u64;
+                Some(MoveView {
+                    topic,
+                    partition: planned_move.partition,
+                    from: planned_move.origin.to_vec(),
+                    to: planned_move.target.to_vec(),
+                    bytes,
+                    copied: 0,
+                    reason: Some(planned_move.reason),
+                })
+            });
 
         let mut running = Vec::from_iter(running);
         let mut planned = Vec::from_iter(planned);
+        // Each node that a move adds or removes gains or loses one replica.
         for MoveView { from, to, reason, .. } in running.iter().chain(&planned) {
-            for view in nodes
+            for node_load in nodes
                 .values_mut()
-                .filter(|view| from.contains(&view.node) != to.contains(&view.node))
+                .filter(|node_load| from.contains(&node_load.node) != to.contains(&node_load.node))
             {
-                if to.contains(&view.node) {
-                    // The new replica of a running move is already counted.
-                    view.replicas_after += u64::from(reason.is_some());
+                if to.contains(&node_load.node) {
+                    // Only planned moves have a reason. The new replica of a running move is already counted.
+                    if reason.is_some() {
+                        node_load.replicas_after += 1;
+                    }
                 } else {
-                    view.replicas_after = view.replicas_after.saturating_sub(1);
+                    node_load.replicas_after = node_load.replicas_after.saturating_sub(1);
                 }
             }
         }
 
-        let bytes_left =
-            running.iter().chain(&planned).map(|it| it.bytes.saturating_sub(it.copied)).sum();
+        let bytes_left = running
+            .iter()
+            .chain(&planned)
+            .map(|partition_move| partition_move.bytes.saturating_sub(partition_move.copied))
+            .sum();
         let running_count = running.len();
         let planned_count = planned.len();
-        running.truncate(LISTED_MAX);
-        planned.truncate(LISTED_MAX);
+        running.truncate(LISTED_MOVES_MAX);
+        planned.truncate(LISTED_MOVES_MAX);
         Overview {
             is_enabled: true,
             is_paused: image.balancing().is_paused,
             is_evening: image.balancing().round.is_some(),
-            obstacle: self.obstacle(is_evening),
+            obstacle: self.explain_obstacle(rebalance),
             nodes: nodes.into_values().collect(),
             running,
             running_count,
@@ -281,37 +313,43 @@ impl PlanSnapshot {
         }
     }
 
-    /// Explains to an operator why moves cannot begin or finish. `None` if nothing blocks them.
-    fn obstacle(&self, is_evening: bool) -> Option<String> {
+    /// Explains to an operator why moves of replicas cannot begin or finish. `None` if nothing blocks them. `rebalance` is set if the plan is meant to even out the nodes.
+    fn explain_obstacle(&self, rebalance: Option<Tolerance>) -> Option<String> {
         let PlanSnapshot { image, plan, .. } = self;
-        let stalled = plan.running.iter().find_map(|it| {
-            let topic = image.topic_by_id(it.topic)?;
-            let target = &topic.reassignments.get(&it.partition)?.target;
-            let isr = &topic.partition(it.partition)?.isr;
-            let is_copied = it.added.iter().all(|node| isr.contains(node));
-            target
-                .iter()
-                .find(|node| !image.is_alive(**node) && (is_copied || it.added.contains(node)))
+        // A running move waits for a target node that is down: for one that still has to copy, or for any once all have copied.
+        let awaited_node = plan.running.iter().find_map(|running_move| {
+            let topic = image.topic_by_id(running_move.topic)?;
+            let target = &topic.reassignments.get(&running_move.partition)?.target;
+            let isr = &topic.partition(running_move.partition)?.isr;
+            let is_copy_complete = running_move.added.iter().all(|node| isr.contains(node));
+            target.iter().find(|node| {
+                !image.is_alive(**node) && (is_copy_complete || running_move.added.contains(node))
+            })
         });
 
-        // A damaged replica leads only if no other can.
-        let damaged = image.brokers().map(|broker| broker.id).find(|node| {
+        // A damaged replica leads only if no other can, so nobody has those records intact.
+        let damaged_leader = image.brokers().map(|broker| broker.id).find(|node| {
             let has_work = !plan.running.is_empty()
                 || !plan.moves.is_empty()
-                || image.brokers().any(|it| image.service(it.id) == Service::Leaving);
-            let leads = |&(topic, number): &(TopicId, i32)| {
-                image.topic_by_id(topic).and_then(|it| it.partition(number)?.leader) == Some(*node)
+                || image.brokers().any(|broker| image.service(broker.id) == Service::Leaving);
+            let leads = |&(topic, partition_index): &(TopicId, i32)| {
+                image
+                    .topic_by_id(topic)
+                    .and_then(|topic_image| topic_image.partition(partition_index)?.leader)
+                    == Some(*node)
             };
             has_work && image.damaged(*node).iter().any(leads)
         });
 
         Some(match plan.blocked {
             _ if image.balancing().is_paused => "The balancer is paused.".to_owned(),
-            _ if let Some(node) = stalled => format!("Moves wait for node {node}, which is down."),
-            _ if let Some(node) = damaged => format!(
+            _ if let Some(node) = awaited_node => {
+                format!("Moves wait for node {node}, which is down.")
+            }
+            _ if let Some(node) = damaged_leader => format!(
                 "Damaged records that no other replica has cannot move. The log of node {node} names them. Restore them from a backup, or trim them."
             ),
-            _ if is_evening && plan.waits_for_node => {
+            _ if rebalance.is_some() && plan.waits_for_node => {
                 "A node is down or does not answer, so the others are not evened out.".to_owned()
             }
             0 => return None,
@@ -322,47 +360,52 @@ impl PlanSnapshot {
     }
 
     /// The size of each replica of the partitions that are being reassigned, by topic, partition and node.
-    fn sizes_of_moving(&self) -> BTreeMap<(TopicId, i32, NodeId), u64> {
-        let mut found = BTreeMap::new();
+    fn reassigned_replica_sizes(&self) -> BTreeMap<(TopicId, i32, NodeId), u64> {
+        let mut replica_sizes = BTreeMap::new();
         for (node, usage) in &self.usage {
             for (topic, sizes) in usage
                 .sizes
                 .iter()
                 .filter_map(|(id, sizes)| Some((self.image.topic_by_id(*id)?, sizes)))
             {
-                let moving =
-                    sizes.iter().filter(|(number, _)| topic.reassignments.contains_key(number));
-                found.extend(moving.map(|(number, bytes)| ((topic.id, *number, *node), *bytes)));
+                let reassigned = sizes.iter().filter(|(partition_index, _)| {
+                    topic.reassignments.contains_key(partition_index)
+                });
+                replica_sizes.extend(
+                    reassigned.map(|(partition_index, bytes)| {
+                        ((topic.id, *partition_index, *node), *bytes)
+                    }),
+                );
             }
         }
-        found
+        replica_sizes
     }
 
-    /// The current load of each node. `replicas_after` does not include any moves yet.
-    fn nodes(&self) -> BTreeMap<NodeId, NodeView> {
-        let view = |broker: &metadata::BrokerImage| {
+    /// The current load of each node: its replicas, leaders, bytes and fullest disk. `replicas_after` does not include any moves yet.
+    fn node_loads(&self) -> BTreeMap<NodeId, NodeView> {
+        let initial_load = |broker: &metadata::BrokerImage| {
             let usage = self.usage.get(&broker.id);
-            let view = NodeView {
+            let load = NodeView {
                 node: broker.id,
                 is_alive: !broker.fenced,
                 service: self.image.service(broker.id),
-                bytes: usage.map(|it| {
-                    it.sizes.iter().flat_map(|(_, sizes)| sizes).map(|(_, bytes)| bytes).sum()
+                bytes: usage.map(|usage| {
+                    usage.sizes.iter().flat_map(|(_, sizes)| sizes).map(|(_, bytes)| bytes).sum()
                 }),
                 disk_percent: usage
-                    .and_then(|it| it.disks.iter().map(|disk| disk.percent_with(0)).max()),
+                    .and_then(|usage| usage.disks.iter().map(|disk| disk.percent_with(0)).max()),
                 ..NodeView::default()
             };
-            (broker.id, view)
+            (broker.id, load)
         };
 
-        let mut nodes = BTreeMap::from_iter(self.image.brokers().map(view));
+        let mut nodes = BTreeMap::from_iter(self.image.brokers().map(initial_load));
         for partition in self.image.topics().flat_map(|topic| &topic.partitions) {
             for node in partition.replicas.iter() {
-                if let Some(view) = nodes.get_mut(node) {
-                    view.replicas += 1;
-                    view.replicas_after += 1;
-                    view.leaders += u64::from(partition.leader == Some(*node));
+                if let Some(load) = nodes.get_mut(node) {
+                    load.replicas += 1;
+                    load.replicas_after += 1;
+                    load.leaders += u64::from(partition.leader == Some(*node));
                 }
             }
         }

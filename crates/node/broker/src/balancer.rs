@@ -10,95 +10,109 @@ use metadata::balance::Tolerance;
 use metadata::decide::may_leave;
 use metadata::{Image, NodeId, Placing, Reason, Round, Service, Steer};
 
-use crate::balance::PlanSnapshot;
+use crate::balance::{PlanSnapshot, UsageDetail};
 use crate::cluster::Cluster;
-use crate::vetting::IntegrityChecks;
-use crate::waiting::defaults;
+use crate::integrity_checks::IntegrityChecks;
+use crate::waiting::to_controller_defaults;
 
 /// The shortest pause between two planning passes. In a large cluster, the pause is a multiple of what the last pass took.
-const PAUSE_MIN: Duration = Duration::from_millis(200);
-const PAUSE_PER_PLAN: u32 = 4;
+const PLANNING_PAUSE_MIN: Duration = Duration::from_millis(200);
+const PLANNING_PAUSE_FACTOR: u32 = 4;
 
 /// How often disks and dead nodes are looked at while the metadata does not change.
-const GLANCE_EVERY: Duration = Duration::from_secs(2);
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// After a planning pass that found nothing to do, the next one waits this long or for a change of the metadata.
-const FRUITLESS_FOR: Duration = Duration::from_secs(10);
+const IDLE_REPLAN_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How often the nodes' loads are compared, and how long they may be uneven before a rebalance begins.
-const COMPARED_EVERY: Duration = Duration::from_secs(60);
-const UNEVEN_FOR: Duration = Duration::from_secs(300);
+const LOAD_COMPARISON_INTERVAL: Duration = Duration::from_secs(60);
+const IMBALANCE_GRACE_PERIOD: Duration = Duration::from_secs(300);
 
 /// The moves of one plan. Only a few of them begin.
-const PLANNED_MAX: usize = 1_024;
+const PLANNED_MOVES_MAX: usize = 1_024;
 
+/// Whether the balancer may begin a rebalance without an operator.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum AutoRebalance {
+    Allowed,
+    Off,
+}
+
+/// Moves replicas between nodes, on the controller's node.
 struct Balancer {
     cluster: Arc<Cluster>,
     /// The time of the last planning pass.
     planned_at: Duration,
-    /// The metadata version that the last planning pass saw; 0 if a node did not answer.
+    /// The metadata version that the last planning pass saw; 0 if a node did not respond.
     planned_version: u64,
     /// The number of dead nodes at that time.
     dead_count: usize,
     uneven_since: Option<Duration>,
     /// Whether a rebalance should begin: a node is back whose replicas were rebuilt elsewhere, or the loads have long been uneven.
-    is_round_due: bool,
-    vetting: IntegrityChecks,
+    is_rebalance_due: bool,
+    integrity_checks: IntegrityChecks,
 }
 
-/// Runs the balancer until the task is aborted. It has a timer only on the controller of a cluster.
+/// Runs the balancer, which moves replicas between nodes, until the task is aborted. Every node tracks which others are down. Only the controller of a cluster of several nodes plans moves; any other node sleeps until the metadata changes.
 pub(crate) async fn run(cluster: Arc<Cluster>) {
     let node = cluster.node.clone();
     let mut applied = cluster.node.applied.subscribe();
     let planned_at = node.env.clock.monotonic();
     let mut balancer = Balancer {
-        vetting: IntegrityChecks::new(cluster.replicas.clone()),
+        integrity_checks: IntegrityChecks::new(cluster.replicas.clone()),
         cluster,
         planned_at,
         planned_version: 0,
         dead_count: 0,
         uneven_since: None,
-        is_round_due: false,
+        is_rebalance_due: false,
     };
 
     loop {
         let image = node.image();
-        let begun = node.env.clock.monotonic();
-        balancer.note_nodes(&image);
+        let start_time = node.env.clock.monotonic();
+        balancer.track_down_nodes(&image);
         if image.controller() == Some(node.id) && !node.quorum.is_alone() {
             if !node.is_cut_off() {
-                Box::pin(balancer.step(&image)).await;
+                Box::pin(balancer.run_pass(&image)).await;
             }
-            let took = node.env.clock.monotonic().saturating_sub(begun);
-            env::clock::sleep((took * PAUSE_PER_PLAN).clamp(PAUSE_MIN, FRUITLESS_FOR)).await;
-            if !balancer.vetting.is_busy() {
-                env::clock::timeout(GLANCE_EVERY, applied.changed()).await;
+            let duration = node.env.clock.monotonic().saturating_sub(start_time);
+            env::clock::sleep(
+                (duration * PLANNING_PAUSE_FACTOR).clamp(PLANNING_PAUSE_MIN, IDLE_REPLAN_INTERVAL),
+            )
+            .await;
+            if !balancer.integrity_checks.is_busy() {
+                env::clock::timeout(IDLE_CHECK_INTERVAL, applied.changed()).await;
             }
         } else {
-            balancer.is_round_due = false;
-            balancer.vetting = IntegrityChecks::new(balancer.cluster.replicas.clone());
+            // A node that becomes the controller later starts afresh.
+            balancer.is_rebalance_due = false;
+            balancer.integrity_checks = IntegrityChecks::new(balancer.cluster.replicas.clone());
             // The sender lives as long as the node.
             let _ = applied.changed().await;
         }
     }
 }
 
-/// Whether the metadata alone shows that something may have to move.
-fn has_work(image: &Image) -> bool {
-    let is_resized = |topic: &Arc<metadata::TopicImage>| match topic.placing {
+/// Whether the metadata alone shows that replicas may have to move: a rebalance or a reassignment is under way, a node is leaving or has a bad disk, or a topic's replication factor has changed.
+fn may_need_moves(image: &Image) -> bool {
+    let has_new_replication_factor = |topic: &Arc<metadata::TopicImage>| match topic.placing {
         Placing::Factor(factor) => {
-            topic.partitions.iter().any(|it| it.replicas.len() != usize::from(factor))
+            topic.partitions.iter().any(|partition| partition.replicas.len() != usize::from(factor))
         }
         Placing::Free | Placing::Pinned => false,
     };
     image.balancing().round.is_some()
+        || image.brokers().any(|broker| {
+            image.service(broker.id) == Service::Leaving || !image.ailing(broker.id).is_empty()
+        })
         || image
-            .brokers()
-            .any(|it| image.service(it.id) == Service::Leaving || !image.ailing(it.id).is_empty())
-        || image.topics().any(|topic| !topic.reassignments.is_empty() || is_resized(topic))
+            .topics()
+            .any(|topic| !topic.reassignments.is_empty() || has_new_replication_factor(topic))
 }
 
-fn is_for_evenness(reason: Reason) -> bool {
+fn is_rebalancing_move(reason: Reason) -> bool {
     matches!(reason, Reason::Racks | Reason::Bytes | Reason::Replicas)
 }
 
@@ -108,17 +122,19 @@ impl Balancer {
     }
 
     /// Tracks since when each node has been down. Schedules a rebalance if a node that counted as dead is back.
-    fn note_nodes(&mut self, image: &Image) {
-        self.is_round_due |= self.cluster.dead().into_iter().any(|node| image.is_alive(node));
+    fn track_down_nodes(&mut self, image: &Image) {
+        self.is_rebalance_due |=
+            self.cluster.dead_nodes().into_iter().any(|node| image.is_alive(node));
         let now = self.now();
-        let mut since = self.cluster.down_since.lock();
-        let down = image.brokers().filter(|broker| broker.fenced).map(|broker| broker.id);
-        *since = down.map(|node| (node, since.get(&node).copied().unwrap_or(now))).collect();
+        let mut down_since = self.cluster.down_since.lock();
+        let down_nodes = image.brokers().filter(|broker| broker.fenced).map(|broker| broker.id);
+        *down_since =
+            down_nodes.map(|node| (node, down_since.get(&node).copied().unwrap_or(now))).collect();
     }
 
-    /// Submits an operation to the controller. Returns whether it was accepted.
-    async fn steer(&self, steer: Steer) -> bool {
-        let outcome = self.cluster.node.note(metadata::Operation::Steer(steer)).await;
+    /// Submits a decision of the balancer to the controller. Returns whether it was accepted.
+    async fn submit_decision(&self, decision: Steer) -> bool {
+        let outcome = self.cluster.node.note(metadata::Operation::Steer(decision)).await;
         let is_accepted = matches!(outcome, Ok(Ok(())));
         if !is_accepted {
             tracing::debug!(?outcome, "the balancer tries again");
@@ -126,118 +142,145 @@ impl Balancer {
         is_accepted
     }
 
-    /// Whether a new plan is worth asking all nodes for their sizes. `may_begin` says whether the balancer may begin a rebalance
-    /// itself.
-    async fn is_plan_due(&mut self, image: &Image, may_begin: bool) -> bool {
-        let age = self.now().saturating_sub(self.planned_at);
-        let dead_count = self.cluster.dead().len();
-        let has_died = std::mem::replace(&mut self.dead_count, dead_count) < dead_count;
-        if self.vetting.has_news() || has_died || (may_begin && age >= COMPARED_EVERY) {
+    /// Whether the balancer should plan moves of replicas now, which costs a request to all nodes for their sizes. It does after a finished integrity check or the death of a node, periodically to compare the loads, and while there is a reason to move replicas.
+    async fn is_plan_due(&mut self, image: &Image, auto_rebalance: AutoRebalance) -> bool {
+        let may_rebalance = auto_rebalance == AutoRebalance::Allowed;
+        let plan_age = self.now().saturating_sub(self.planned_at);
+        let dead_count = self.cluster.dead_nodes().len();
+        let has_new_dead_node = self.dead_count < dead_count;
+        self.dead_count = dead_count;
+        let has_finished_checks = self.integrity_checks.has_news();
+        if has_finished_checks
+            || has_new_dead_node
+            || (may_rebalance && plan_age >= LOAD_COMPARISON_INTERVAL)
+        {
             return true;
         }
-        if age < FRUITLESS_FOR && image.version() == self.planned_version {
+        if plan_age < IDLE_REPLAN_INTERVAL && image.version() == self.planned_version {
             return false;
         }
 
         let full_percent = self.cluster.node.config().balance.full_percent;
-        let is_full = |used: replicas::requests::NodeUsage| {
-            used.usage.disks.iter().any(|disk| disk.percent_with(0) >= full_percent)
+        let has_full_disk = |report: replicas::requests::NodeUsage| {
+            report.usage.disks.iter().any(|disk| disk.percent_with(0) >= full_percent)
         };
         dead_count > 0
-            || has_work(image)
-            || (may_begin && self.cluster.usages(false).await.into_values().any(is_full))
+            || may_need_moves(image)
+            || (may_rebalance
+                && self
+                    .cluster
+                    .fetch_node_usage(UsageDetail::Disks)
+                    .await
+                    .into_values()
+                    .any(has_full_disk))
     }
 
-    /// One pass on the controller: begins or ends a rebalance, makes a plan if one is due, starts its next moves, and removes drained
-    /// nodes.
-    async fn step(&mut self, image: &Image) {
+    /// One pass of the balancer on the controller: begins or ends a rebalance, makes a plan if one is due, starts its next moves of replicas, and removes the nodes that have finished leaving. Moves that only even out the load wait for a rebalance, which begins once the load has been uneven for a while.
+    async fn run_pass(&mut self, image: &Image) {
         let state = image.balancing();
         let is_enabled = self.cluster.node.config().balance.is_enabled;
+        // An automatic rebalance ends when the balancer is switched off. One that an operator has requested goes on.
         if state.round == Some(Round::Due) && !is_enabled {
-            self.steer(Steer::End).await;
+            self.submit_decision(Steer::End).await;
             return;
         }
-        if self.is_round_due && self.steer(Steer::Begin(Round::Due)).await {
-            self.is_round_due = false;
+        if self.is_rebalance_due && self.submit_decision(Steer::Begin(Round::Due)).await {
+            self.is_rebalance_due = false;
         }
 
-        let may_begin = is_enabled && state.is_awake;
-        if !self.is_plan_due(image, may_begin).await {
+        // An upgraded cluster keeps its placement until a node has joined or an operator has requested balancing.
+        let may_rebalance = is_enabled && state.is_awake;
+        let auto_rebalance =
+            if may_rebalance { AutoRebalance::Allowed } else { AutoRebalance::Off };
+        if !self.is_plan_due(image, auto_rebalance).await {
             return;
         }
 
-        let evening = if state.round.is_some() {
+        // Only a large imbalance starts a rebalance, which then evens out the nodes closely.
+        let tolerance = if state.round.is_some() {
             Some(Tolerance::TIGHT)
         } else {
-            may_begin.then_some(Tolerance::LOOSE)
+            may_rebalance.then_some(Tolerance::LOOSE)
         };
 
         let Some(PlanSnapshot { image, mut plan, usage }) =
-            self.cluster.look(evening, PLANNED_MAX).await
+            self.cluster.make_plan(tolerance, PLANNED_MOVES_MAX).await
         else {
             return;
         };
 
-        // A node that has not answered is asked again soon.
-        let is_complete =
+        // If a node has not responded, version 0 makes the next pass plan again.
+        let have_all_responded =
             image.brokers().all(|broker| broker.fenced || usage.contains_key(&broker.id));
         self.planned_at = self.now();
-        self.planned_version = if is_complete { image.version() } else { 0 };
+        self.planned_version = if have_all_responded { image.version() } else { 0 };
 
-        let is_uneven =
-            state.round.is_none() && plan.moves.iter().any(|it| is_for_evenness(it.reason));
+        let is_uneven = state.round.is_none()
+            && plan.moves.iter().any(|planned_move| is_rebalancing_move(planned_move.reason));
         self.uneven_since = if is_uneven { self.uneven_since.or(Some(self.now())) } else { None };
-        self.is_round_due |=
-            self.uneven_since.is_some_and(|since| self.now() >= since + UNEVEN_FOR);
-        plan.moves.retain(|it| state.round.is_some() || !is_for_evenness(it.reason));
+        self.is_rebalance_due |=
+            self.uneven_since.is_some_and(|since| self.now() >= since + IMBALANCE_GRACE_PERIOD);
+        plan.moves.retain(|planned_move| {
+            state.round.is_some() || !is_rebalancing_move(planned_move.reason)
+        });
 
-        let is_even = plan.moves.is_empty()
+        let is_balanced = plan.moves.is_empty()
             && plan.running.is_empty()
             && !plan.waits_for_node
             && !plan.waits_for_replicas;
-        plan.moves.retain(|it| !state.is_paused || it.reason == Reason::Cancel);
-        plan.moves.retain(|it| {
-            it.reason == Reason::Cancel
-                || it.added().next().is_some()
-                || self.vetting.has_intact(it.topic, it.partition, &it.target)
+        plan.moves.retain(|planned_move| !state.is_paused || planned_move.reason == Reason::Cancel);
+        // A move that only drops a replica waits until a remaining one has been read without damage.
+        plan.moves.retain(|planned_move| {
+            planned_move.reason == Reason::Cancel
+                || planned_move.added().next().is_some()
+                || self.integrity_checks.has_intact(
+                    planned_move.topic,
+                    planned_move.partition,
+                    &planned_move.target,
+                )
         });
 
         let moves = plan.next_moves();
         if let Some(first) = moves.first() {
-            let bytes: u64 = moves.iter().map(|it| it.bytes).sum();
+            let bytes: u64 = moves.iter().map(|planned_move| planned_move.bytes).sum();
             tracing::info!(partitions = moves.len(), bytes, reason = ?first.reason, "the balancer moves replicas");
-            self.steer(Steer::Move(moves)).await;
-        } else if is_even && state.round.is_some() && !state.is_paused {
-            self.steer(Steer::End).await;
+            self.submit_decision(Steer::Move(moves)).await;
+        } else if is_balanced && state.round.is_some() && !state.is_paused {
+            self.submit_decision(Steer::End).await;
         }
 
-        self.dismiss(&image).await;
-        self.vetting.forget_unused();
+        self.remove_departed_nodes(&image).await;
+        self.integrity_checks.forget_unused();
     }
 
-    /// Removes the nodes that are leaving and no longer needed. A live node stays until each of its partitions has a verified replica
-    /// on a node that is not leaving.
-    async fn dismiss(&mut self, image: &Image) {
+    /// Unregisters the nodes that an operator is removing, once they are no longer needed. A live node stays until each of its partitions has a verified replica on a node that is not leaving.
+    async fn remove_departed_nodes(&mut self, image: &Image) {
         let node = self.cluster.node.clone();
-        let defaults = defaults(&node.config_at_start, node.id);
-        let may_go = |id: &NodeId| !image.balancing().is_paused && may_leave(image, &defaults, *id);
-        let mut leaving = Vec::from_iter(image.brokers().map(|broker| broker.id).filter(may_go));
+        let controller_defaults = to_controller_defaults(&node.config_at_start, node.id);
+        let can_unregister = |broker_id: &NodeId| {
+            !image.balancing().is_paused && may_leave(image, &controller_defaults, *broker_id)
+        };
+        let mut leaving =
+            Vec::from_iter(image.brokers().map(|broker| broker.id).filter(can_unregister));
 
         // This node last, because it stops then.
-        leaving.sort_by_key(|id| *id == node.id);
-        let is_staying = |id: &NodeId| image.service(*id) != Service::Leaving;
+        leaving.sort_by_key(|broker_id| *broker_id == node.id);
+        let is_staying = |broker_id: &NodeId| image.service(*broker_id) != Service::Leaving;
         let staying = Vec::from_iter(image.brokers().map(|broker| broker.id).filter(is_staying));
-        for id in leaving {
-            let mut is_spare = true;
-            for topic in image.topics().filter(|_| image.is_alive(id)) {
-                for (number, _) in
-                    (0..).zip(&topic.partitions).filter(|(_, it)| it.replicas.contains(&id))
+        for broker_id in leaving {
+            let mut has_verified_copies = true;
+            for topic in image.topics().filter(|_| image.is_alive(broker_id)) {
+                for (partition_index, _) in (0..)
+                    .zip(&topic.partitions)
+                    .filter(|(_, partition)| partition.replicas.contains(&broker_id))
                 {
-                    is_spare &= self.vetting.has_intact(topic.id, number, &staying);
+                    // No short circuit, so that the checks of all partitions start now.
+                    has_verified_copies &=
+                        self.integrity_checks.has_intact(topic.id, partition_index, &staying);
                 }
             }
-            if is_spare {
-                self.steer(Steer::Dismiss(id)).await;
+            if has_verified_copies {
+                self.submit_decision(Steer::Dismiss(broker_id)).await;
             }
         }
     }

@@ -32,13 +32,13 @@ use replicas::{ColdReads, Node, Replicas, StartError, Topic, TopicRef, flush, fu
 use security::Guard;
 
 use crate::admin::Administration;
+use crate::admin_dispatcher::Inbox;
 use crate::cluster::Cluster;
-use crate::complete_at_start::Start;
+use crate::complete_at_start::StartSnapshot;
 use crate::configs::Settings;
-use crate::inbox::Inbox;
 use crate::membership::Membership;
 use crate::policy::Accounts;
-use crate::recovery::cluster::RecoveryNode;
+use crate::recovery::cluster::ClusterRecovery;
 use replicas::registration::{NodeRegistration, announce_until_agreed, register};
 
 /// A running node. Its parts hold handles to each other, and never to it.
@@ -49,16 +49,16 @@ pub struct Broker {
     replicas: Arc<Replicas>,
     drivers: Arc<Drivers>,
     applier: Arc<Applier>,
-    marks: Arc<WatermarkTasks>,
+    watermark_tasks: Arc<WatermarkTasks>,
     scrub: Scrub,
     indexer: Indexer,
     settings: Arc<Settings>,
     administration: Arc<Administration>,
     accounts: Accounts,
     cluster: Arc<Cluster>,
-    pub(crate) recovery: Arc<RecoveryNode>,
+    pub(crate) recovery: Arc<ClusterRecovery>,
     membership: Arc<Membership>,
-    inbox: Inbox,
+    admin_dispatcher: Inbox,
     connections: Arc<activity::Connections>,
     tasks: Mutex<JoinSet<()>>,
 }
@@ -68,48 +68,52 @@ pub(crate) struct OpenedNode {
     pub(crate) env: Env,
     pub(crate) config: BrokerConfig,
     pub(crate) endpoints: Vec<Endpoint>,
-    pub(crate) claimed: ClaimedLogDirs,
+    pub(crate) claimed_dirs: ClaimedLogDirs,
     pub(crate) quorum: Quorum,
-    pub(crate) recovery: Arc<RecoveryNode>,
+    pub(crate) recovery: Arc<ClusterRecovery>,
     pub(crate) guard: Arc<Guard>,
     pub(crate) bucket: Option<Bucket>,
 }
 
 impl Broker {
-    /// Completes the start of a node whose metadata is open, and probes its disks meanwhile.
-    pub(crate) async fn start_now(opened: OpenedNode) -> Result<Arc<Broker>, StartError> {
+    /// Completes the start of a node whose metadata is open. Measures the latency of its disks meanwhile, so that a hung one is noticed.
+    pub(crate) async fn complete_start(opened: OpenedNode) -> Result<Arc<Broker>, StartError> {
         let mut probes =
-            crate::disk_probes::while_starting(&opened.env, &opened.quorum, &opened.config);
-        let started = Broker::register_and_open(opened).await;
-        if started.is_err() {
+            crate::disk_probes::spawn_while_starting(&opened.env, &opened.quorum, &opened.config);
+        let result = Broker::register_and_open(opened).await;
+        if result.is_err() {
             probes.shutdown().await;
         }
-        started
+        result
     }
 
-    /// Waits for the quorum, registers the node, opens its partitions, starts the background work, and asks to be unfenced.
+    /// Waits for the metadata quorum, registers the node, opens its partitions, starts the background work, and requests to be unfenced.
     async fn register_and_open(opened: OpenedNode) -> Result<Arc<Broker>, StartError> {
-        let OpenedNode { env, config, endpoints, claimed, quorum, recovery, guard, bucket } =
+        let OpenedNode { env, config, endpoints, claimed_dirs, quorum, recovery, guard, bucket } =
             opened;
-        let known_before = quorum.image();
+        let stored_image = quorum.image();
         let started_at = env.clock.monotonic();
 
         quorum.ready().await?;
-        let mut start = Start::new(started_at, env.clock.monotonic(), &quorum.image());
+        // Taken before this node reports its own crash, which changes the replicas that count as having all committed records.
+        let mut start_snapshot =
+            StartSnapshot::new(started_at, env.clock.monotonic(), &quorum.image());
 
+        // Subscribe before the registration, so that no metadata change is missed.
         let changes = quorum.watch();
-        let joined = tokio::select! {
-            joined = register(&env, &quorum, &config, claimed, endpoints) => joined,
-            halted = quorum.halted() => Err(halted.into()),
+        let registration = tokio::select! {
+            registration = register(&env, &quorum, &config, claimed_dirs, endpoints) => registration,
+            halt_error = quorum.halted() => Err(halt_error.into()),
         };
-        let NodeRegistration { log_dirs, epoch, is_doubted, is_intact, is_alone } = match joined {
-            Ok(joined) => joined,
-            Err(error) => {
-                quorum.shutdown().await;
-                return Err(error);
-            }
-        };
-        start.is_intact = is_intact;
+        let NodeRegistration { log_dirs, epoch, is_doubted: may_be_stale, is_intact, is_alone } =
+            match registration {
+                Ok(registration) => registration,
+                Err(error) => {
+                    quorum.shutdown().await;
+                    return Err(error);
+                }
+            };
+        start_snapshot.is_intact = is_intact;
 
         // A node that has just joined or caught up learns only now that its cluster is secured.
         if let Err(error) = guard.check_logins_kept(quorum.image().policy()) {
@@ -123,9 +127,16 @@ impl Broker {
         }
 
         let node = Arc::new(Node::new(env, quorum, config));
-        let broker =
-            Arc::new(Broker::assemble(node.clone(), guard, recovery, log_dirs, bucket, start));
-        if is_doubted {
+        let broker = Arc::new(Broker::assemble(
+            node.clone(),
+            guard,
+            recovery,
+            log_dirs,
+            bucket,
+            start_snapshot,
+        ));
+        // The replicas must know that their logs may be old before any of them is created.
+        if may_be_stale {
             broker.replicas.replicator.context.doubt_folder();
         }
 
@@ -134,37 +145,37 @@ impl Broker {
         applier.take_over_configuration(&image);
         broker.guard.set_policy(image.policy());
         broker.guard.follow_queues(&node.quorum);
-        let opened = env::blocking(move || {
-            applier.open_all(&image, &known_before);
+        let open_result = env::blocking(move || {
+            applier.open_all(&image, &stored_image);
             applier.moves.resume();
         })
         .await;
-        opened.map_err(|error| StartError::Registration(error.to_string()))?;
+        open_result.map_err(|error| StartError::Registration(error.to_string()))?;
 
         broker.replicas.serve();
         broker.drivers.serve();
-        broker.cluster.serve();
-        broker.settings.serve();
-        broker.accounts.serve();
-        broker.spawn(changes);
+        broker.cluster.register_handlers();
+        broker.settings.register_handlers();
+        broker.accounts.register_handlers();
+        broker.spawn_background_work(changes);
         // From here on, it can lead partitions.
         if !is_alone
             && node.submit(Operation::UnfenceBroker { node: node.id, epoch }).await.is_err()
         {
-            // The majority was lost just now. The node asks again when it is back.
-            broker.membership.watch_membership(&node.image());
+            // The majority was lost just now. The node repeats the request when it is back.
+            broker.membership.notify_if_fenced(&node.image());
         }
         Ok(broker)
     }
 
-    /// Builds the parts, lowest first.
+    /// Builds the parts of a broker and connects them, lowest layer first. Starts no background work. `start_snapshot` says which replicas had all committed records when the node started.
     fn assemble(
         node: Arc<Node>,
         guard: Arc<Guard>,
-        recovery: Arc<RecoveryNode>,
+        recovery: Arc<ClusterRecovery>,
         log_dirs: LogDirs,
         bucket: Option<Bucket>,
-        start: Start,
+        start_snapshot: StartSnapshot,
     ) -> Broker {
         let scrub = Scrub::new(&node.env, log_dirs.dirs());
         let replicas = Arc::new(Replicas::new(node.clone(), log_dirs, bucket));
@@ -184,11 +195,14 @@ impl Broker {
             replicas: replicas.clone(),
             tiers: Arc::new(Tiers::new(replicas.clone(), drivers.clone())),
             down_since: Mutex::default(),
-            start,
+            start_snapshot,
         });
         Broker {
             applier: Arc::new(applier),
-            marks: Arc::new(WatermarkTasks { node: node.clone(), replicas: replicas.clone() }),
+            watermark_tasks: Arc::new(WatermarkTasks {
+                node: node.clone(),
+                replicas: replicas.clone(),
+            }),
             administration: Arc::new(Administration {
                 guard: guard.clone(),
                 replicas: replicas.clone(),
@@ -200,7 +214,7 @@ impl Broker {
             cluster,
             membership: Arc::new(Membership::new(replicas.clone())),
             recovery,
-            inbox: Inbox::default(),
+            admin_dispatcher: Inbox::default(),
             connections: activity::Connections::new(node.env.clone()),
             tasks: Mutex::new(JoinSet::supervised(&node.env.supervisor)),
             node,
@@ -212,19 +226,19 @@ impl Broker {
         }
     }
 
-    /// Starts the background tasks and threads.
-    fn spawn(self: &Arc<Broker>, changes: Watch) {
+    /// Starts the broker's background tasks and threads. `changes` is the stream of metadata changes to apply.
+    fn spawn_background_work(self: &Arc<Broker>, changes: Watch) {
         let mut tasks = self.tasks.lock();
-        let Applier { node, replicas, observer, upkeep, .. } = &*self.applier;
+        let Applier { node, replicas, observer, upkeep: maintenance_requests, .. } = &*self.applier;
         tasks.spawn(self.clone().follow_metadata(changes));
         tasks.spawn(self.guard.clone().watch_certificates());
-        tasks.spawn(self.accounts.clone().tend_node_keys());
+        tasks.spawn(self.accounts.clone().maintain_node_keys());
         tasks.spawn(replicas.clone().report_in_sync());
-        tasks.spawn(self.marks.clone().report_disputes());
-        tasks.spawn(self.marks.clone().keep_high_watermarks());
-        tasks.spawn(self.marks.clone().report_progress());
-        tasks.spawn(self.marks.clone().settle_compacted());
-        tasks.spawn(self.cluster.clone().elect_when_allowed());
+        tasks.spawn(self.watermark_tasks.clone().report_disputes());
+        tasks.spawn(self.watermark_tasks.clone().keep_high_watermarks());
+        tasks.spawn(self.watermark_tasks.clone().report_progress());
+        tasks.spawn(self.watermark_tasks.clone().settle_compacted());
+        tasks.spawn(self.cluster.clone().run_election_loop());
         tasks.spawn(crate::balancer::run(self.cluster.clone()));
         tasks.spawn(replicas.clone().run_freeing());
         tasks.spawn(replicas.clone().watch_disks());
@@ -233,46 +247,52 @@ impl Broker {
         tasks.spawn(replicas::late_starts::run(replicas.clone()));
         tasks.spawn(self.cluster.tiers.clone().run());
         tasks.spawn(announce_until_agreed(node.clone()));
-        tasks.spawn(self.membership.clone().stay_admitted());
+        tasks.spawn(self.membership.clone().run_unfence_loop());
         tasks.spawn(self.applier.moves.clone().move_replicas());
         crate::disk_probes::spawn(&mut tasks, replicas, self.connections.clone());
         self.drivers.spawn(&mut tasks);
 
-        let rounds =
+        let log_maintenance =
             Upkeep { node: node.clone(), replicas: replicas.clone(), observer: observer.clone() };
-        tasks.spawn(upkeep::run(Arc::new(rounds), upkeep.clone()));
-        tasks.spawn(full_disk::watch(replicas.clone(), upkeep.clone(), observer.clone()));
+        tasks.spawn(upkeep::run(Arc::new(log_maintenance), maintenance_requests.clone()));
+        tasks.spawn(full_disk::watch(
+            replicas.clone(),
+            maintenance_requests.clone(),
+            observer.clone(),
+        ));
         tasks.spawn(flush::run(Arc::downgrade(replicas), self.applier.flush_changed.clone()));
 
-        let recovering = replicas.clone();
-        node.env.supervisor.spawn_blocking(move || recovering.recover());
+        let replicas_to_recover = replicas.clone();
+        node.env.supervisor.spawn_blocking(move || replicas_to_recover.recover());
         cleaner::start(replicas);
         scrub::start(&self.scrub, replicas);
         self.indexer.start(replicas);
     }
 
-    /// Applies metadata changes until the quorum stops.
+    /// Applies each metadata change to this node's ACLs, partitions and settings, until the quorum stops. Stops the process if that panics.
     async fn follow_metadata(self: Arc<Broker>, mut changes: Watch) {
         while let Some(Change { image, delta, .. }) = changes.next().await {
+            // The start has applied this version already.
             if image.version() <= *self.node.applied.borrow() {
                 continue;
             }
 
             self.guard.set_policy(image.policy());
+            // Nothing that affects partitions or settings has changed.
             if delta.is_empty() {
                 self.node.applied.send_replace(image.version());
                 continue;
             }
 
             let broker = self.clone();
-            let done = env::blocking(move || {
+            let apply_task = env::blocking(move || {
                 broker.applier.apply(&image, &delta);
                 if !delta.brokers_changed.is_empty() {
-                    broker.membership.watch_membership(&image);
+                    broker.membership.notify_if_fenced(&image);
                 }
                 broker.node.applied.send_replace(image.version());
             });
-            if let Err(error) = done.await {
+            if let Err(error) = apply_task.await {
                 self.node.env.supervisor.fail(format!("cannot apply a metadata change: {error}"));
             }
         }
@@ -288,9 +308,10 @@ impl Broker {
             self.replicas.replicator.stop().await;
             self.node.quorum.shutdown().await;
 
-            let closing = env::blocking(move || {
-                self.marks.save_high_watermarks();
+            let close_task = env::blocking(move || {
+                self.watermark_tasks.save_high_watermarks();
                 self.guard.close();
+                // A removed node must not keep the keys with which it could act as a member.
                 if self.membership.is_removed()
                     && let Err(error) = self.guard.delete_keys()
                 {
@@ -302,7 +323,7 @@ impl Broker {
                 self.indexer.stop();
                 self.replicas.close_logs();
             });
-            let _ = closing.await;
+            let _ = close_task.await;
         })
     }
 
@@ -319,6 +340,7 @@ impl Broker {
 
     /// The id of this node.
     #[must_use]
+    #[deprecated = "RN:pub:8493466:node:node_id"]
     pub fn node(&self) -> NodeId {
         self.node.id
     }
@@ -335,8 +357,9 @@ impl Broker {
         self.node.image()
     }
 
-    /// This node as a member of its cluster.
+    /// What all parts of this node share: its id, its settings and the metadata.
     #[must_use]
+    #[deprecated = "RN:pub:4831263:member:local_node"]
     pub fn member(&self) -> &Arc<Node> {
         &self.node
     }
@@ -353,7 +376,7 @@ impl Broker {
         &self.replicas
     }
 
-    /// The memory budget for requests and replies in flight.
+    /// The memory budget for requests and responses in flight.
     #[must_use]
     pub fn budget(&self) -> &Budget {
         &self.replicas.budget
@@ -450,10 +473,11 @@ impl Broker {
         &self.membership
     }
 
-    /// Takes messages for the gateway.
+    /// Passes the administrative requests of the command line to the gateway.
     #[must_use]
+    #[deprecated = "RN:pub:7645241:inbox:admin_dispatcher"]
     pub fn inbox(&self) -> &Inbox {
-        &self.inbox
+        &self.admin_dispatcher
     }
 
     /// The open connections of all front ends.

@@ -1,4 +1,4 @@
-//! The cluster as a whole, as one node acts on it. Its condition, placement and recovery each have a file.
+//! The cluster as a whole, as one node acts on it. Its health, placement and recovery each have a file.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use metadata::{NodeId, Operation, Outcome, Refusal, TopicId};
 use replicas::error::QuorumUnavailable;
 use replicas::{Node, Replicas};
 
-use crate::complete_at_start::{Start, StartReport};
+use crate::complete_at_start::{StartReport, StartSnapshot};
 
 /// The result of an election, for each partition.
 pub type ElectionResults = Vec<(TopicId, i32, Result<(), Refusal>)>;
@@ -21,21 +21,21 @@ pub struct Cluster {
     pub(crate) tiers: Arc<replicas::tiers::Tiers>,
     /// Since when each node has been down, as this node has seen it, on the monotonic clock.
     pub(crate) down_since: parking_lot::Mutex<BTreeMap<NodeId, std::time::Duration>>,
-    pub(crate) start: Start,
+    pub(crate) start_snapshot: StartSnapshot,
 }
 
 impl Cluster {
     pub(crate) fn start_report(&self) -> StartReport {
-        self.start.report(self.node.env.clock.monotonic())
+        self.start_snapshot.report(self.node.env.clock.monotonic())
     }
 
-    /// Submits an operation that elects leaders.
-    pub(crate) async fn elect(
+    /// Submits an operation that elects leaders, and returns the controller's result for each partition.
+    pub(crate) async fn submit_election(
         &self,
         operation: Operation,
     ) -> Result<ElectionResults, QuorumUnavailable> {
         match self.node.submit(operation).await? {
-            Outcome::LeadersElected(elected) => Ok(elected),
+            Outcome::LeadersElected(results) => Ok(results),
             other => Err(QuorumUnavailable(format!("answered {other:?}"))),
         }
     }

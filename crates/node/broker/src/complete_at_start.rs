@@ -9,23 +9,23 @@ use std::time::Duration;
 use metadata::{Image, NodeId, TopicId};
 use serde::{Deserialize, Serialize};
 
-/// Asks a node which replicas were complete when it started.
+/// Requests from a node which replicas were complete when it started.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ReportStart;
 link::request!(ReportStart, "node.start", Read, Background => StartReport);
 
-pub(crate) type Key = (TopicId, i32);
+pub(crate) type PartitionKey = (TopicId, i32);
 
 /// No node crashes, gets an old disk and starts again within this time. It covers the delays of the reports.
 const ROLLBACK_TIME_MIN: Duration = Duration::from_secs(1);
 
 /// What a starting node saw in the up-to-date metadata, before it reported its own crash.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Start {
+pub(crate) struct StartSnapshot {
     /// The times are on the node's monotonic clock.
     started_at: Duration,
     seen_at: Duration,
-    incomplete: BTreeSet<(Key, NodeId)>,
+    incomplete: BTreeSet<(PartitionKey, NodeId)>,
     /// The epoch of each node's last registration. Empty in the report of an earlier release.
     #[serde(default)]
     broker_epochs: BTreeMap<NodeId, i64>,
@@ -33,25 +33,28 @@ pub(crate) struct Start {
     pub(crate) is_intact: bool,
 }
 
-/// A node's [`Start`], with the time on its clock.
+/// A node's [`StartSnapshot`], with the time on its clock.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct StartReport {
-    start: Start,
+    start: StartSnapshot,
     now: Duration,
 }
 
-impl Start {
-    pub(crate) fn new(started_at: Duration, seen_at: Duration, image: &Image) -> Start {
+impl StartSnapshot {
+    /// Records which replicas are not known to have all committed records, and the epoch of each broker, according to the metadata that a starting node has seen at `seen_at`. `is_intact` is set later, once the disks are checked.
+    pub(crate) fn new(started_at: Duration, seen_at: Duration, image: &Image) -> StartSnapshot {
         let mut incomplete = BTreeSet::new();
         for topic in image.topics() {
-            for (number, partition) in (0..).zip(&topic.partitions) {
-                let is_incomplete = |node: &&NodeId| partition.complete().all(|it| it != **node);
+            for (partition_index, partition) in (0..).zip(&topic.partitions) {
+                let is_incomplete = |node: &&NodeId| {
+                    partition.complete().all(|complete_node| complete_node != **node)
+                };
                 let nodes = partition.replicas.iter().filter(is_incomplete);
-                incomplete.extend(nodes.map(|node| ((topic.id, number), *node)));
+                incomplete.extend(nodes.map(|node| ((topic.id, partition_index), *node)));
             }
         }
-        let broker_epochs = image.brokers().map(|it| (it.id, it.epoch)).collect();
-        Start { started_at, seen_at, incomplete, broker_epochs, is_intact: false }
+        let broker_epochs = image.brokers().map(|broker| (broker.id, broker.epoch)).collect();
+        StartSnapshot { started_at, seen_at, incomplete, broker_epochs, is_intact: false }
     }
 
     pub(crate) fn report(&self, now: Duration) -> StartReport {
@@ -59,11 +62,10 @@ impl Start {
     }
 }
 
-/// Whether the replica of `partition` on node `second` was complete at some time since the process of node `first` started, and its
-/// disk has been intact since.
+/// Whether the replica of `partition` on node `second` can show that the disk of node `first` was not rolled back during a crash. It can if it had all committed records at some time since the process of `first` started, and its disk has been intact since. `reports` has what each node saw in the metadata at its own start.
 pub(crate) fn was_complete_since_start(
     reports: &BTreeMap<NodeId, StartReport>,
-    partition: Key,
+    partition: PartitionKey,
     first: NodeId,
     second: NodeId,
 ) -> bool {
@@ -72,12 +74,13 @@ pub(crate) fn was_complete_since_start(
 
     // `is_intact` covers only the last restart. The disk that a node saw before an earlier restart may be gone.
     let Some(second_report) = reports.get(&second) else { return false };
-    let intact_since = second_report.start.broker_epochs.get(&second);
+    let intact_since_epoch = second_report.start.broker_epochs.get(&second);
 
     second_report.start.is_intact
+        // Some node must have seen the replica complete, not before `first` started, and not before the process whose disk `second` still has.
         && reports.values().any(|StartReport { start, now }| {
             now.saturating_sub(start.seen_at) <= uptime + ROLLBACK_TIME_MIN
-                && start.broker_epochs.get(&second) >= intact_since
+                && start.broker_epochs.get(&second) >= intact_since_epoch
                 && !start.incomplete.contains(&(partition, second))
         })
 }
@@ -91,7 +94,7 @@ mod tests {
         let key = (TopicId::default(), 0);
         let report = |uptime, is_complete: bool| {
             let incomplete = BTreeSet::from_iter((!is_complete).then_some((key, NodeId(2))));
-            let start = Start {
+            let start = StartSnapshot {
                 started_at: Duration::ZERO,
                 seen_at: Duration::ZERO,
                 incomplete,
@@ -121,7 +124,7 @@ mod tests {
     fn a_second_restart_does_not_hide_a_replaced_disk() {
         let key = (TopicId::default(), 0);
         let report = |epoch: i64, is_complete: bool| {
-            let mut start = Start::new(Duration::ZERO, Duration::ZERO, &Image::default());
+            let mut start = StartSnapshot::new(Duration::ZERO, Duration::ZERO, &Image::default());
             start.is_intact = true;
             start.broker_epochs.insert(NodeId(2), epoch);
             start.incomplete.extend((!is_complete).then_some((key, NodeId(2))));

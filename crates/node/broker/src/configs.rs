@@ -21,17 +21,18 @@ use replicas::{Intent, Node};
 use security::Guard;
 use serde::{Deserialize, Serialize};
 
-/// Asks a node to check a change of its own settings.
+/// Requests that a node checks a change of its own settings.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct CheckSettings(AlterRequest);
 
 link::request!(CheckSettings, "node.check_settings", Read, Background => Result<ConfigChange, String>);
 
 /// How long another node may take to check a change of its settings.
-const CHECKED_WITHIN: std::time::Duration = std::time::Duration::from_secs(5);
+const SETTINGS_CHECK_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// A change of one resource's settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:6805414:AlterRequest:AlterConfigRequest"]
 pub struct AlterRequest {
     /// The resource.
     pub resource: ConfigResource,
@@ -63,6 +64,7 @@ pub enum RequestedEdit {
 
 /// Why settings were not changed.
 #[derive(Debug, thiserror::Error)]
+#[deprecated = "RN:pub:4949661:AlterRefusal:AlterConfigError"]
 pub enum AlterRefusal {
     /// A setting is wrong.
     #[error(transparent)]
@@ -81,13 +83,15 @@ pub enum AlterRefusal {
     /// This kind of resource has no settings here.
     #[error("settings of this kind of resource cannot be changed")]
     UnknownResource,
-    /// The node that the settings belong to has refused them.
+    /// The node that the settings belong to has rejected them.
     #[error("{0}")]
+    #[deprecated = "RN:pub:6823435:AtOtherNode:RejectedByNode"]
     AtOtherNode(String),
-    /// The controller refused the change.
+    /// The controller has rejected the change.
     #[error(transparent)]
+    #[deprecated = "RN:pub:8789248:Declined:Rejected"]
     Declined(#[from] Refusal),
-    /// The quorum does not answer.
+    /// The quorum does not respond.
     #[error(transparent)]
     Unavailable(#[from] QuorumUnavailable),
 }
@@ -101,67 +105,74 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Begins to check changes of this node's settings for the other nodes.
-    pub(crate) fn serve(self: &Arc<Settings>) {
+    /// Registers the handler that checks a change of this node's settings for another node.
+    pub(crate) fn register_handlers(self: &Arc<Settings>) {
         self.node.link().serve(self, async |settings: Arc<Settings>, CheckSettings(request), _| {
-            settings.checked(&request).map_err(|refusal| refusal.to_string())
+            settings.validate_change(&request).map_err(|error| error.to_string())
         });
     }
-    /// Changes the settings of several resources independently. The answers are in order.
+    /// Changes the settings of several resources independently: validates each request, and submits the valid ones to the controller. Returns a result for each request, in order.
     ///
-    /// They are one operation, so that none takes effect after the request's time is over.
+    /// They are submitted as one operation, so that none takes effect after the request's time is over.
     #[env::boxed]
     pub async fn alter(
         &self,
         requests: Vec<AlterRequest>,
-        intent: &Intent,
+        mode: &Intent,
     ) -> Vec<Result<(), AlterRefusal>> {
         let mut alterations = Vec::new();
-        let mut answers = Vec::new();
+        let mut results = Vec::new();
         for request in requests {
-            let checked = self.check_at_owner(&request).await;
+            let validation = self.validate_on_owning_node(&request).await;
             let resource = request.resource;
-            answers.push(
-                checked.map(|change| alterations.push(ConfigAlteration { resource, change })),
+            results.push(
+                validation.map(|change| alterations.push(ConfigAlteration { resource, change })),
             );
         }
         if alterations.is_empty() {
-            return answers;
+            return results;
         }
 
         let operation = Operation::AlterConfigs { alterations };
-        let (decided, failure) = match self.node.submit(intent.wrap(operation)).await {
-            Ok(Outcome::ConfigsAltered(decided)) => {
-                (decided, QuorumUnavailable("no answer".into()))
+        let (controller_results, submit_error) = match self.node.submit(mode.wrap(operation)).await
+        {
+            Ok(Outcome::ConfigsAltered(controller_results)) => {
+                (controller_results, QuorumUnavailable("no answer".into()))
             }
             Ok(other) => (Vec::new(), QuorumUnavailable(format!("answered {other:?}"))),
             Err(error) => (Vec::new(), error),
         };
-        let mut decided = decided.into_iter();
-        for answer in answers.iter_mut().filter(|answer| answer.is_ok()) {
-            *answer = match decided.next() {
-                Some(outcome) => outcome.map(drop).map_err(Into::into),
-                None => Err(failure.clone().into()),
+        // The controller's results belong to the valid requests, in order.
+        let mut controller_results = controller_results.into_iter();
+        for result in results.iter_mut().filter(|result| result.is_ok()) {
+            *result = match controller_results.next() {
+                Some(controller_result) => controller_result.map(drop).map_err(Into::into),
+                None => Err(submit_error.clone().into()),
             };
         }
-        answers
+        results
     }
 
-    async fn check_at_owner(&self, request: &AlterRequest) -> Result<ConfigChange, AlterRefusal> {
+    /// Validates a change of settings, and returns it in its normal form. The settings of another broker are validated by that broker.
+    async fn validate_on_owning_node(
+        &self,
+        request: &AlterRequest,
+    ) -> Result<ConfigChange, AlterRefusal> {
         match request.resource {
             // Only that node knows the settings that it was started with.
             ConfigResource::Broker(node) if node != self.node.id => {
-                let checking = CheckSettings(request.clone());
-                let checked = self.node.link().call(node, &checking, CHECKED_WITHIN).await;
-                let checked = checked.map_err(|error| QuorumUnavailable(error.to_string()))?;
-                checked.map_err(AlterRefusal::AtOtherNode)
+                let check_request = CheckSettings(request.clone());
+                let response =
+                    self.node.link().call(node, &check_request, SETTINGS_CHECK_TIMEOUT).await;
+                let response = response.map_err(|error| QuorumUnavailable(error.to_string()))?;
+                response.map_err(AlterRefusal::AtOtherNode)
             }
-            _ => self.checked(request),
+            _ => self.validate_change(request),
         }
     }
 
-    /// Checks a change and returns it with every value in its normal form.
-    fn checked(&self, request: &AlterRequest) -> Result<ConfigChange, AlterRefusal> {
+    /// Validates a change of a topic's, group's or broker's settings: each value, and then all overrides together as they would be afterwards. Returns the change with every value in its normal form. Logs new topic settings that have no effect here.
+    fn validate_change(&self, request: &AlterRequest) -> Result<ConfigChange, AlterRefusal> {
         let validate = match &request.resource {
             ConfigResource::Topic(_) => validate_topic_override,
             ConfigResource::ClusterDefault | ConfigResource::Broker(_) => validate_broker_override,
@@ -172,27 +183,31 @@ impl Settings {
         };
 
         let image = self.node.image();
-        let mut after: BTreeMap<String, String> =
-            image.config(&request.resource).map(|all| (**all).clone()).unwrap_or_default();
+        let mut new_overrides: BTreeMap<String, String> = image
+            .config(&request.resource)
+            .map(|overrides| (**overrides).clone())
+            .unwrap_or_default();
         let change = match &request.change {
-            RequestedChange::Replace(all) => {
-                let kept = keys_not_written_back(scope_of(&request.resource));
-                let mut named = BTreeMap::new();
-                for (key, value) in
-                    all.iter().filter(|(key, value)| is_stored(&request.resource, key, Some(value)))
+            RequestedChange::Replace(overrides) => {
+                // A client cannot read some settings and so cannot write them back. Leaving one of those out does not reset it.
+                let preserved_keys = keys_not_written_back(scope_of(&request.resource));
+                let mut validated_values = BTreeMap::new();
+                for (key, value) in overrides
+                    .iter()
+                    .filter(|(key, value)| should_store(&request.resource, key, Some(value)))
                 {
-                    named.insert(key.clone(), validate(key, value)?);
+                    validated_values.insert(key.clone(), validate(key, value)?);
                 }
-                after.retain(|key, _| kept.contains(key));
-                after.extend(named.clone());
-                ConfigChange::ReplaceExcept { named, kept }
+                new_overrides.retain(|key, _| preserved_keys.contains(key));
+                new_overrides.extend(validated_values.clone());
+                ConfigChange::ReplaceExcept { named: validated_values, kept: preserved_keys }
             }
             RequestedChange::Incremental(edits) => {
-                let mut checked = Vec::with_capacity(edits.len());
+                let mut validated_edits = Vec::with_capacity(edits.len());
                 for (key, edit) in edits {
                     let value =
                         if let RequestedEdit::Set(value) = edit { Some(&**value) } else { None };
-                    if !is_stored(&request.resource, key, value) {
+                    if !should_store(&request.resource, key, value) {
                         continue;
                     }
 
@@ -200,28 +215,30 @@ impl Settings {
                         RequestedEdit::Set(value) => ConfigEdit::Set(validate(key, value)?),
                         RequestedEdit::Delete => ConfigEdit::Delete,
                         RequestedEdit::Append(items) => {
-                            let default = self.current_list(&request.resource, key, &after)?;
-                            ConfigEdit::Append { items: items.clone(), default }
+                            let current_value =
+                                self.current_list(&request.resource, key, &new_overrides)?;
+                            ConfigEdit::Append { items: items.clone(), default: current_value }
                         }
                         RequestedEdit::Subtract(items) => {
-                            let default = self.current_list(&request.resource, key, &after)?;
-                            ConfigEdit::Subtract { items: items.clone(), default }
+                            let current_value =
+                                self.current_list(&request.resource, key, &new_overrides)?;
+                            ConfigEdit::Subtract { items: items.clone(), default: current_value }
                         }
                     };
-                    apply_edit(&mut after, key, &edit, validate)?;
-                    checked.push((key.clone(), edit));
+                    apply_edit(&mut new_overrides, key, &edit, validate)?;
+                    validated_edits.push((key.clone(), edit));
                 }
-                ConfigChange::Incremental(checked)
+                ConfigChange::Incremental(validated_edits)
             }
         };
 
-        self.check_together(&request.resource, &after)?;
+        self.validate_combination(&request.resource, &new_overrides)?;
         if let ConfigResource::Topic(topic) = &request.resource {
-            let before = image.config(&request.resource);
+            let old_overrides = image.config(&request.resource);
             let is_new = |key: &str, value: &String| {
-                before.is_none_or(|before| before.get(key) != Some(value))
+                old_overrides.is_none_or(|old_overrides| old_overrides.get(key) != Some(value))
             };
-            for (key, value) in &after {
+            for (key, value) in &new_overrides {
                 if is_without_effect(key, value) && is_new(key, value) {
                     note_without_effect(topic, key, value);
                 }
@@ -230,24 +247,24 @@ impl Settings {
         Ok(change)
     }
 
-    /// Checks the combination of all settings after the change.
-    fn check_together(
+    /// Validates the combination of a resource's overrides as they would be after a change, together with the defaults that they build on. Returns the first error.
+    fn validate_combination(
         &self,
         resource: &ConfigResource,
-        after: &BTreeMap<String, String>,
+        new_overrides: &BTreeMap<String, String>,
     ) -> Result<(), AlterRefusal> {
-        let checked = match resource {
-            ConfigResource::Topic(_) => TopicConfig::resolve(&self.node.config(), after)
+        let result = match resource {
+            ConfigResource::Topic(_) => TopicConfig::resolve(&self.node.config(), new_overrides)
                 .map(|_| ())
                 .map_err(|error| vec![error]),
             ConfigResource::Group(_) => {
-                let before = self.node.image().config(resource).cloned().unwrap_or_default();
-                GroupSettings::check(self.node.config().settings(), &before, after)?;
+                let old_overrides = self.node.image().config(resource).cloned().unwrap_or_default();
+                GroupSettings::check(self.node.config().settings(), &old_overrides, new_overrides)?;
 
-                // A name that is stored already must not block changes of other settings.
+                // A dead-letter topic that is stored already must not block changes of other settings.
                 let key = "errors.deadletterqueue.topic.name";
-                return match after.get(key) {
-                    Some(topic) if !topic.is_empty() && before.get(key) != Some(topic) => {
+                return match new_overrides.get(key) {
+                    Some(topic) if !topic.is_empty() && old_overrides.get(key) != Some(topic) => {
                         replicas::check_dead_letter_topic(&self.node, topic)
                             .map_err(AlterRefusal::DeadLetterTopic)
                     }
@@ -255,28 +272,31 @@ impl Settings {
                 };
             }
             ConfigResource::Broker(_) => {
-                let for_all = self.node.image().config(&ConfigResource::ClusterDefault).cloned();
+                let cluster_defaults =
+                    self.node.image().config(&ConfigResource::ClusterDefault).cloned();
                 self.node
                     .config_at_start
-                    .with_dynamic(&for_all.unwrap_or_default(), after)
+                    .with_dynamic(&cluster_defaults.unwrap_or_default(), new_overrides)
                     .map(|_| ())
             }
-            _ => self.node.config_at_start.with_dynamic(after, &BTreeMap::new()).map(|_| ()),
+            _ => {
+                self.node.config_at_start.with_dynamic(new_overrides, &BTreeMap::new()).map(|_| ())
+            }
         };
-        match checked.map_err(|errors| errors.into_iter().next()) {
+        match result.map_err(|errors| errors.into_iter().next()) {
             Err(Some(error)) => Err(error.into()),
             Ok(()) | Err(None) => Ok(()),
         }
     }
 
-    /// The current value of a list setting.
+    /// The current value of the list setting `key`: its value in `overrides`, or else the resource's default. Fails if the setting is no list.
     pub(crate) fn current_list(
         &self,
         resource: &ConfigResource,
         key: &str,
         overrides: &BTreeMap<String, String>,
     ) -> Result<String, AlterRefusal> {
-        let (scope, described) = match resource {
+        let (scope, defaults) = match resource {
             ConfigResource::Topic(_) => {
                 (Scope::Topic, self.node.config().describe_topic(&BTreeMap::new()))
             }
@@ -287,7 +307,7 @@ impl Settings {
         };
 
         match lookup(scope, key) {
-            Some(known) if known.value_type == ValueType::List => {}
+            Some(definition) if definition.value_type == ValueType::List => {}
             _ => return Err(AlterRefusal::NotAList { key: key.to_owned() }),
         }
 
@@ -295,22 +315,22 @@ impl Settings {
             return Ok(value.clone());
         }
 
-        let found = described.into_iter().find(|config| config.name == key);
-        Ok(found.and_then(|config| config.value).unwrap_or_default())
+        let default = defaults.into_iter().find(|config| config.name == key);
+        Ok(default.and_then(|config| config.value).unwrap_or_default())
     }
 
-    /// Describes every setting of a topic.
+    /// Describes every setting of a topic, as for `DescribeConfigs`. The default of `min.insync.replicas` follows from the topic's replication factor.
     #[must_use]
     pub fn describe_topic_config(&self, topic: &str) -> Vec<DescribedConfig> {
         let image = self.node.image();
         let overrides = image.config(&ConfigResource::Topic(topic.to_owned())).cloned();
-        let mut described = self.node.config().describe_topic(&overrides.unwrap_or_default());
-        let replicas = image.topic(topic).map_or(0, |topic| topic.factor(0));
-        let min_in_sync = described.iter_mut().find(|config| config.name == "min.insync.replicas");
+        let mut configs = self.node.config().describe_topic(&overrides.unwrap_or_default());
+        let replication_factor = image.topic(topic).map_or(0, |topic| topic.factor(0));
+        let min_in_sync = configs.iter_mut().find(|config| config.name == "min.insync.replicas");
         if let Some(config) = min_in_sync.filter(|config| config.source == Source::Default) {
-            config.value = Some(default_min_in_sync(replicas).to_string());
+            config.value = Some(default_min_in_sync(replication_factor).to_string());
         }
-        described
+        configs
     }
 
     /// Describes every setting of a group.
@@ -320,31 +340,32 @@ impl Settings {
         self.node.config().describe_group(&overrides.unwrap_or_default())
     }
 
-    /// Describes every setting of this broker, and its release.
+    /// Describes every setting of this broker, as for `DescribeConfigs`. The default replication factor follows from the number of live brokers. Adds the release and the expiry of the first certificate as further entries.
     #[must_use]
     pub fn describe_broker_config(&self) -> Vec<DescribedConfig> {
-        let mut described = self.node.config().describe_broker();
-        let factor =
-            described.iter_mut().find(|config| config.name == "default.replication.factor");
+        let mut configs = self.node.config().describe_broker();
+        let factor = configs.iter_mut().find(|config| config.name == "default.replication.factor");
         if let Some(config) = factor.filter(|config| config.source == Source::Default) {
             config.value = Some(self.node.usual_factor().to_string());
             config.synonyms.iter_mut().for_each(|synonym| synonym.value.clone_from(&config.value));
         }
-        described.push(DescribedConfig::release());
-        let first = self.guard.certificates().first().map(|it| it.expires_ms);
-        described.extend(first.map(DescribedConfig::certificate_expiry));
-        described
+        configs.push(DescribedConfig::release());
+        let expires_ms =
+            self.guard.certificates().first().map(|certificate| certificate.expires_ms);
+        configs.extend(expires_ms.map(DescribedConfig::certificate_expiry));
+        configs
     }
 
     /// Describes the settings that were changed at run time for all brokers.
     #[must_use]
+    #[deprecated = "RN:pub:9978811:describe_every_broker_config:describe_cluster_default_config"]
     pub fn describe_every_broker_config(&self) -> Vec<DescribedConfig> {
         let overrides = self.node.image().config(&ConfigResource::ClusterDefault).cloned();
         BrokerConfig::describe_every_broker(&overrides.unwrap_or_default())
     }
 }
 
-/// The table that has the settings of a resource.
+/// Which table of setting definitions applies to a resource.
 pub(crate) fn scope_of(resource: &ConfigResource) -> Scope {
     match resource {
         ConfigResource::Topic(_) => Scope::Topic,
@@ -355,13 +376,13 @@ pub(crate) fn scope_of(resource: &ConfigResource) -> Scope {
 
 /// Whether a setting is stored rather than ignored. Topics that are mirrored from another release of Kafka bring settings along that
 /// the release Walser follows does not have.
-fn is_stored(resource: &ConfigResource, key: &str, value: Option<&str>) -> bool {
+fn should_store(resource: &ConfigResource, key: &str, value: Option<&str>) -> bool {
     !matches!(resource, ConfigResource::Topic(_)) || !is_of_other_release(key, value)
 }
 
-/// Applies an edit to `after`, to check the result.
+/// Applies one incremental edit to `overrides`, so that the result can be validated as a whole. `validate` checks the new value, and returns its normal form.
 fn apply_edit(
-    after: &mut BTreeMap<String, String>,
+    overrides: &mut BTreeMap<String, String>,
     key: &str,
     edit: &ConfigEdit,
     validate: fn(&str, &str) -> Result<String, ConfigError>,
@@ -369,12 +390,16 @@ fn apply_edit(
     let value = match edit {
         ConfigEdit::Set(value) => value.clone(),
         ConfigEdit::Delete => {
-            after.remove(key);
+            overrides.remove(key);
             return Ok(());
         }
-        ConfigEdit::Append { items, default } => config::list_append(default, items),
-        ConfigEdit::Subtract { items, default } => config::list_subtract(default, items),
+        ConfigEdit::Append { items, default: current_value } => {
+            config::list_append(current_value, items)
+        }
+        ConfigEdit::Subtract { items, default: current_value } => {
+            config::list_subtract(current_value, items)
+        }
     };
-    after.insert(key.to_owned(), validate(key, &value)?);
+    overrides.insert(key.to_owned(), validate(key, &value)?);
     Ok(())
 }

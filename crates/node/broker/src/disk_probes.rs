@@ -18,11 +18,11 @@ use env::{Env, JoinSet};
 use metadata::Quorum;
 use replicas::{Node, Replicas};
 
-const PROBE_EVERY: Duration = Duration::from_millis(400);
+const PROBE_INTERVAL: Duration = Duration::from_millis(400);
 /// How often a node checks whether its hung disk has cut it off.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const HUNG_DISK_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Starts a probe for each log directory and for the metadata directory, and the task that disconnects clients when a disk hangs.
+/// Starts a task that measures the latency of each log directory and of the metadata directory, and the task that disconnects clients when a disk hangs.
 pub(crate) fn spawn(tasks: &mut JoinSet<()>, replicas: &Replicas, connections: Arc<Connections>) {
     let node = &replicas.node;
     let mut disks = BTreeMap::from_iter(
@@ -31,68 +31,74 @@ pub(crate) fn spawn(tasks: &mut JoinSet<()>, replicas: &Replicas, connections: A
     disks.entry(node.config_at_start.metadata_log_dir.clone()).or_default();
 
     for (dir, latency) in disks {
-        let probe = Probe {
+        let probe = DiskProbe {
             env: node.env.clone(),
             path: dir.join(log::PROBE),
             mode: OpenMode::Direct,
             latency,
         };
-        // Nothing waits for a failed directory, however slowly it answers.
-        let log_dir = replicas.log_dirs.dirs().find(|it| it.path() == dir).cloned();
-        let has_failed = move || log_dir.as_ref().is_some_and(|it| it.fenced().is_some());
-        tasks.spawn(probe.repeat(node.quorum.clone(), has_failed));
+        // The probe of a failed directory ends: nothing waits for it, however slowly it responds.
+        let log_dir = replicas.log_dirs.dirs().find(|log_dir| log_dir.path() == dir).cloned();
+        let has_failed = move || log_dir.as_ref().is_some_and(|log_dir| log_dir.fenced().is_some());
+        tasks.spawn(probe.run_periodically(node.quorum.clone(), has_failed));
     }
     tasks.spawn(disconnect_clients_when_hung(node.clone(), connections));
 }
 
-/// Probes the disks of a starting node until the result is dropped. Such a node may lead the quorum already, and the metadata still has
-/// the roles of its previous process. The probes create no file, because nobody has checked the directories yet.
-pub(crate) fn while_starting(env: &Env, quorum: &Quorum, config: &BrokerConfig) -> JoinSet<()> {
+/// Measures the latency of a starting node's disks until the result is dropped. Such a node may lead the quorum already, and the metadata still has the roles of its previous process, so a hung disk matters. The probes create no file, because nobody has checked the directories yet.
+pub(crate) fn spawn_while_starting(
+    env: &Env,
+    quorum: &Quorum,
+    config: &BrokerConfig,
+) -> JoinSet<()> {
     quorum.set_latency_limits(config.slow_nodes.limits);
 
     let mut tasks = JoinSet::supervised(&env.supervisor);
     for dir in BTreeSet::from_iter(config.log_dirs.iter().chain([&config.metadata_log_dir])) {
-        let probe = Probe {
+        let probe = DiskProbe {
             env: env.clone(),
             path: dir.join(log::PROBE),
             mode: OpenMode::Write,
             latency: Arc::default(),
         };
-        tasks.spawn(probe.repeat(quorum.clone(), || false));
+        tasks.spawn(probe.run_periodically(quorum.clone(), || false));
     }
     tasks
 }
 
+/// Measures the latency of one disk with a small file.
 #[derive(Clone)]
-struct Probe {
+struct DiskProbe {
     env: Env,
     path: PathBuf,
     mode: OpenMode,
     latency: Arc<DiskLatency>,
 }
 
-impl Probe {
-    /// Probes the disk at intervals and records each latency for the quorum, until `is_over` returns true.
-    async fn repeat(self, quorum: Quorum, is_over: impl Fn() -> bool) {
+impl DiskProbe {
+    /// Probes the disk at intervals and records each latency for the quorum, until `should_stop` returns true. Waits while the cluster has only this node.
+    async fn run_periodically(self, quorum: Quorum, should_stop: impl Fn() -> bool) {
         quorum.monitor_disk(self.latency.clone());
         quorum.until_in_cluster().await;
 
-        while !is_over() {
-            sleep(PROBE_EVERY).await;
+        while !should_stop() {
+            sleep(PROBE_INTERVAL).await;
             let probe = self.clone();
-            let began = self.env.clock.monotonic();
-            self.latency.probes.begin(began);
+            let start_time = self.env.clock.monotonic();
+            self.latency.probes.begin(start_time);
             _ = env::blocking(move || {
-                _ = probe.run();
+                // Only the time counts. The log reports full and failed disks.
+                _ = probe.write_and_read_page();
                 let now = probe.env.clock.monotonic();
-                probe.latency.probes.end(now.saturating_sub(began), now);
+                probe.latency.probes.end(now.saturating_sub(start_time), now);
             })
             .await;
         }
     }
 
     /// Writes and syncs one page, and reads it back past the page cache.
-    fn run(&self) -> io::Result<()> {
+    fn write_and_read_page(&self) -> io::Result<()> {
+        // Direct I/O needs a buffer that is aligned to a page.
         let mut memory = [0; 2 * PAGE_BYTES];
         let start = memory.as_ptr().align_offset(PAGE_BYTES);
         let page = &mut memory[start..][..PAGE_BYTES];
@@ -104,13 +110,12 @@ impl Probe {
     }
 }
 
-/// Closes all connections whenever a hung disk cuts this node off. Requests that wait for the disk get no answer, so their clients
-/// would otherwise look for another node only after a timeout.
+/// Closes all connections whenever a hung disk cuts this node off from the quorum. Requests that wait for the disk get no response, so their clients would otherwise look for another node only after a timeout.
 async fn disconnect_clients_when_hung(node: Arc<Node>, connections: Arc<Connections>) {
     node.quorum.until_in_cluster().await;
     loop {
         while !node.quorum.is_cut_off_by_hung_disk() {
-            sleep(LOOK_EVERY).await;
+            sleep(HUNG_DISK_CHECK_INTERVAL).await;
         }
 
         for connection in connections.all() {
@@ -119,7 +124,7 @@ async fn disconnect_clients_when_hung(node: Arc<Node>, connections: Arc<Connecti
         tracing::warn!("a disk of this node hangs, so it has sent its clients to the other nodes");
 
         while node.is_cut_off() {
-            sleep(LOOK_EVERY).await;
+            sleep(HUNG_DISK_CHECK_INTERVAL).await;
         }
     }
 }

@@ -4,15 +4,16 @@
 //! [`Broker`]; it knows no protocol.
 
 pub mod admin;
+mod admin_dispatcher;
 mod balance;
 mod balancer;
 mod broker;
 mod cluster;
 mod complete_at_start;
-mod condition;
 mod configs;
 mod disk_probes;
-mod inbox;
+mod health;
+mod integrity_checks;
 mod membership;
 mod messages;
 mod node_keys;
@@ -21,22 +22,21 @@ pub mod questions;
 mod recovery;
 mod starting;
 mod tokens;
-mod vetting;
 mod waiting;
 
+pub use admin_dispatcher::{ADMINISTERED, Inbox};
 pub use balance::{BalanceCommand, MoveView, NodeView, Overview};
 pub use broker::Broker;
 pub use cluster::{Cluster, ElectionResults};
-pub use condition::{Condition, Problem};
 pub use configs::{AlterRefusal, AlterRequest, RequestedChange, RequestedEdit, Settings};
 pub use drivers::transactions::NotInTransaction;
-pub use inbox::{ADMINISTERED, Inbox};
+pub use health::{Condition, Problem};
 pub use link;
 pub use membership::Membership;
 pub use messages::NodeMessages;
 pub use policy::Accounts;
 pub use recovery::cluster::{ClusterPlan, PartitionRisk, Risk};
-pub use recovery::longest::{PartitionPlan, ReplicaState};
+pub use recovery::leader_choice::{PartitionPlan, ReplicaState};
 pub use replicas::Intent;
 pub use replication::Seal;
 pub use starting::Starting;

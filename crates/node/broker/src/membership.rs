@@ -1,5 +1,4 @@
-//! Keeps this node a live member of its cluster: asks to be unfenced after it was taken for dead, and hands its partitions over before
-//! it stops.
+//! Keeps this node a live member of its cluster: requests to be unfenced after it was taken for dead, and hands its partitions over before it stops.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,16 +10,16 @@ use tokio::sync::Notify;
 use replicas::{Node, Replicas};
 
 /// How long other nodes have to take over from a node that stops.
-const HAND_OVER_WAIT: Duration = Duration::from_secs(3);
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The time between two attempts to be admitted again.
-const READMISSION_EVERY: Duration = Duration::from_millis(200);
+/// The time between two attempts to be unfenced.
+const UNFENCE_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How often a node looks whether its disks still work.
-const DISKS_CHECKED_EVERY: Duration = Duration::from_secs(1);
+const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a removed node keeps serving before it checks whether it has lost its vote.
-const REMOVAL_ANSWERED_AFTER: Duration = Duration::from_millis(500);
+const REMOVAL_LINGER: Duration = Duration::from_millis(500);
 
 /// The membership of this node in its cluster.
 #[derive(Debug)]
@@ -28,8 +27,8 @@ pub struct Membership {
     node: Arc<Node>,
     replicas: Arc<Replicas>,
     /// This node is stopping, and fenced on purpose.
-    leaving: AtomicBool,
-    fenced: Notify,
+    is_stopping: AtomicBool,
+    fenced_signal: Notify,
 }
 
 impl Membership {
@@ -37,30 +36,29 @@ impl Membership {
         Membership {
             node: replicas.node.clone(),
             replicas,
-            leaving: Default::default(),
-            fenced: Default::default(),
+            is_stopping: Default::default(),
+            fenced_signal: Default::default(),
         }
     }
 
-    fn is_leaving(&self) -> bool {
-        self.leaving.load(Ordering::Acquire)
+    fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::Acquire)
     }
 
-    /// Wakes [`Membership::stay_admitted`] if `image` shows this node as fenced.
-    pub(crate) fn watch_membership(&self, image: &Image) {
+    /// Wakes [`Membership::run_unfence_loop`] if `image` shows this node as fenced.
+    pub(crate) fn notify_if_fenced(&self, image: &Image) {
         if image.broker(self.node.id).is_some_and(|broker| broker.fenced) {
-            self.fenced.notify_one();
+            self.fenced_signal.notify_one();
         }
     }
 
-    /// Asks the cluster to admit this node again after a freeze or a network cut, when the cluster took it for
-    /// dead.
-    pub(crate) async fn stay_admitted(self: Arc<Membership>) {
+    /// Whenever the controller has fenced this node, as after a freeze or a network partition, requests to be unfenced until that succeeds. A node that is stopping stays fenced. Runs until the task is aborted.
+    pub(crate) async fn run_unfence_loop(self: Arc<Membership>) {
         loop {
-            self.fenced.notified().await;
-            while !self.is_leaving() {
+            self.fenced_signal.notified().await;
+            while !self.is_stopping() {
                 let image = self.node.image();
-                let Some(epoch) = image
+                let Some(broker_epoch) = image
                     .broker(self.node.id)
                     .filter(|broker| broker.fenced)
                     .map(|broker| broker.epoch)
@@ -70,28 +68,29 @@ impl Membership {
 
                 if !self.node.is_cut_off() {
                     tracing::info!("the cluster counts this node as down; asking to be admitted");
-                    let admission = Operation::UnfenceBroker { node: self.node.id, epoch };
-                    if let Err(error) = self.node.submit(admission).await {
+                    let unfence =
+                        Operation::UnfenceBroker { node: self.node.id, epoch: broker_epoch };
+                    if let Err(error) = self.node.submit(unfence).await {
                         tracing::warn!(%error, "this node is not admitted to the cluster yet");
                     }
                 }
-                env::clock::sleep(READMISSION_EVERY).await;
+                env::clock::sleep(UNFENCE_RETRY_INTERVAL).await;
             }
         }
     }
 
-    /// Returns when every log directory has failed and other nodes can take over. The node should stop then:
-    /// as a leader it refuses all writes, and as a follower it holds them up. A node that is alone stays, because
-    /// its records can still be read.
+    /// Returns when every log directory has failed and other nodes can take over. The node should stop then: as a leader it rejects all writes, and as a follower it holds them up. A node that is alone stays, because its records can still be read.
+    #[deprecated = "RN:pub:4560364:disks_failed:wait_until_disks_failed"]
     pub async fn disks_failed(&self) {
         while self.node.quorum.is_alone()
             || self.replicas.log_dirs.dirs().any(|dir| dir.fenced().is_none())
         {
-            env::clock::sleep(DISKS_CHECKED_EVERY).await;
+            env::clock::sleep(DISK_CHECK_INTERVAL).await;
         }
     }
 
     /// Returns when going on could lose or falsify records, with the reason. The node has to stop.
+    #[deprecated = "RN:pub:7694972:halted:wait_until_halted"]
     pub async fn halted(&self) -> String {
         self.node.quorum.halted().await.to_string()
     }
@@ -102,15 +101,16 @@ impl Membership {
         image.broker(self.node.id).is_none() && image.brokers().next().is_some()
     }
 
-    /// Returns when a person has removed this node from a cluster that goes on without it.
+    /// Returns when an operator has removed this node from a cluster that goes on without it, and the quorum no longer needs its vote or cannot be reached.
+    #[deprecated = "RN:pub:3066711:removed:wait_until_removed"]
     pub async fn removed(&self) {
         let mut applied = self.node.applied.subscribe();
 
         // The sender lives as long as `self`.
         let _ = applied.wait_for(|_| self.is_removed()).await.map(drop);
         loop {
-            // The request that removed it may still wait for its answer here.
-            env::clock::sleep(REMOVAL_ANSWERED_AFTER).await;
+            // The request that removed it may still wait for its response here.
+            env::clock::sleep(REMOVAL_LINGER).await;
             if self.node.is_cut_off()
                 || self.node.quorum_status().voters.iter().all(|voter| voter.node != self.node.id)
             {
@@ -119,19 +119,19 @@ impl Membership {
         }
     }
 
-    /// Hands the partitions that this node leads to other nodes, before it stops. It still serves clients
-    /// meanwhile.
+    /// Performs a controlled shutdown: hands the partitions that this node leads to other nodes, before it stops. It still serves clients meanwhile. Gives up with a warning after `HAND_OVER_TIMEOUT`.
     #[env::boxed]
+    #[deprecated = "RN:pub:8506864:hand_over:hand_over_leadership"]
     pub async fn hand_over(&self) {
-        self.leaving.store(true, Ordering::Release);
+        self.is_stopping.store(true, Ordering::Release);
         let image = self.node.image();
         if self.node.quorum.is_alone() {
             return;
         }
-        let Some(registered) = image.broker(self.node.id) else { return };
+        let Some(broker) = image.broker(self.node.id) else { return };
 
-        let leave = Operation::HandOver { node: self.node.id, epoch: registered.epoch };
-        match env::clock::timeout(HAND_OVER_WAIT, self.node.submit(leave)).await {
+        let hand_over = Operation::HandOver { node: self.node.id, epoch: broker.epoch };
+        match env::clock::timeout(HAND_OVER_TIMEOUT, self.node.submit(hand_over)).await {
             Some(Ok(_)) => {}
             Some(Err(error)) => tracing::warn!(%error, "other nodes could not take over in time"),
             None => {

@@ -1,17 +1,18 @@
-//! Answers the questions of tools, and finds the link for other nodes, also while the node starts.
+//! Handles the requests of an operator's tools, and finds the link for other nodes, also while the node starts.
 
 use std::sync::Arc;
 
 use serde::Serialize;
 
 use crate::broker::Broker;
-use crate::condition::Condition;
-use crate::questions::{self, PREFIX, Question};
-use crate::recovery::cluster::RecoveryNode;
-use crate::waiting::{Stage, WaitingNode};
+use crate::health::Condition;
+use crate::questions::{self, OPERATOR_REQUEST_PREFIX, Question};
+use crate::recovery::cluster::ClusterRecovery;
+use crate::waiting::{StartStage, WaitingNode};
 
-/// Answers messages of other nodes, and the questions of an operator.
+/// Handles the messages of other nodes, and the requests of an operator's tools.
 #[derive(Clone, Debug)]
+#[deprecated = "RN:pub:4928801:NodeMessages:NodeMessageHandler"]
 pub enum NodeMessages {
     /// The node starts.
     Starting(WaitingNode),
@@ -20,79 +21,89 @@ pub enum NodeMessages {
 }
 
 impl NodeMessages {
-    /// Answers a message that opens no link. `None` if this node does not know it.
+    /// Handles a message that opens no link between nodes: a request of an operator's tool, or a message of a node with an old release, which is told why it is rejected. Returns the response; `None` for any other message.
     #[env::boxed]
+    #[deprecated = "RN:pub:6101952:answer:handle_message"]
     pub async fn answer(&self, message: &[u8]) -> Option<Vec<u8>> {
         if questions::is_question(message) {
-            return Some(answer(self, message).await);
+            return Some(handle_operator_request(self, message).await);
         }
         metadata::refuse_old_node(message)
     }
 
-    /// The link that takes the connections of other nodes. `None` at the very beginning of a start.
+    /// The link that accepts the connections of other nodes. `None` at the very beginning of a start.
     #[must_use]
     pub fn link(&self) -> Option<Arc<link::Link>> {
         match self {
             NodeMessages::Running(broker) => Some(broker.member().link().clone()),
-            NodeMessages::Starting(waiting) => match waiting.stage() {
-                Stage::Begun => None,
-                Stage::Seeking(seeker) => Some(seeker.link().clone()),
-                Stage::Open(_, quorum) => Some(quorum.link().clone()),
+            NodeMessages::Starting(starting_node) => match starting_node.stage() {
+                StartStage::Initial => None,
+                StartStage::SeekingCluster(seeker) => Some(seeker.link().clone()),
+                StartStage::MetadataOpen(_, quorum) => Some(quorum.link().clone()),
             },
         }
     }
 
-    fn condition(&self) -> Condition {
+    fn health(&self) -> Condition {
         match self {
-            NodeMessages::Starting(waiting) => waiting.condition(),
+            NodeMessages::Starting(starting_node) => starting_node.condition(),
             NodeMessages::Running(broker) => broker.cluster().condition(),
         }
     }
 
-    /// A handle for questions about the recovery of the cluster. `None` until the node's metadata is open.
-    fn asked(&self) -> Option<Arc<RecoveryNode>> {
+    /// The part that plans and performs the recovery of a cluster without a majority. `None` until the node's metadata is open.
+    fn cluster_recovery(&self) -> Option<Arc<ClusterRecovery>> {
         match self {
             NodeMessages::Running(broker) => Some(broker.recovery.clone()),
-            NodeMessages::Starting(waiting) => {
-                let Stage::Open(node, quorum) = waiting.stage() else { return None };
-                Some(Arc::new(RecoveryNode::new(&waiting.0.env, node, quorum, waiting.config())))
+            NodeMessages::Starting(starting_node) => {
+                let StartStage::MetadataOpen(node, quorum) = starting_node.stage() else {
+                    return None;
+                };
+                Some(Arc::new(ClusterRecovery::new(
+                    &starting_node.0.env,
+                    node,
+                    quorum,
+                    starting_node.config(),
+                )))
             }
         }
     }
 }
 
-/// Decodes a [`Question`] and answers it. The answer is a `Result` in JSON.
-async fn answer(node: &NodeMessages, message: &[u8]) -> Vec<u8> {
-    fn json<T: Serialize>(answer: &Result<T, String>) -> Result<Vec<u8>, String> {
-        serde_json::to_vec(answer).map_err(|error| error.to_string())
+/// Decodes a request of an operator's tool about health, placement or recovery, and handles it. The response is a `Result` in JSON, whose error is a text for the operator.
+async fn handle_operator_request(node: &NodeMessages, message: &[u8]) -> Vec<u8> {
+    fn to_json<T: Serialize>(result: &Result<T, String>) -> Result<Vec<u8>, String> {
+        serde_json::to_vec(result).map_err(|error| error.to_string())
     }
-    let asked = || {
-        node.asked().ok_or_else(|| {
+    let recovery = || {
+        node.cluster_recovery().ok_or_else(|| {
             "this node's data directory is empty; ask a node that has the cluster's data".to_owned()
         })
     };
-    let running = || match node {
+    let running_broker = || match node {
         NodeMessages::Running(broker) => Ok(Arc::clone(broker)),
         NodeMessages::Starting(_) => {
             Err("this node still waits for its cluster; see 'walser cluster status'".to_owned())
         }
     };
 
-    let answer = async {
-        let question = serde_json::from_slice(message.strip_prefix(PREFIX).unwrap_or_default());
-        match question.map_err(|error| format!("the node does not know this question: {error}"))? {
-            Question::Condition => json(&Ok(node.condition())),
-            Question::Overview { as_if_asked } => {
-                json(&Ok(running()?.cluster().overview(as_if_asked).await))
+    let response = async {
+        let request = serde_json::from_slice(
+            message.strip_prefix(OPERATOR_REQUEST_PREFIX).unwrap_or_default(),
+        );
+        match request.map_err(|error| format!("the node does not know this question: {error}"))? {
+            Question::Condition => to_json(&Ok(node.health())),
+            Question::Overview { as_if_asked: includes_rebalance } => {
+                to_json(&Ok(running_broker()?.cluster().overview(includes_rebalance).await))
             }
-            Question::PlanCluster => json(&asked()?.plan().await),
+            Question::PlanCluster => to_json(&recovery()?.plan().await),
             Question::RecoverCluster { survivors, newest } => {
-                json(&asked()?.recover(survivors, newest).await)
+                to_json(&recovery()?.recover(survivors, newest).await)
             }
-            Question::PlanPartitions { topic } => {
-                json(&running()?.cluster().plan_partitions(topic.as_deref()).await)
-            }
+            Question::PlanPartitions { topic } => to_json(
+                &running_broker()?.cluster().plan_partition_recovery(topic.as_deref()).await,
+            ),
         }
     };
-    answer.await.or_else(|reason| json::<()>(&Err(reason))).unwrap_or_default()
+    response.await.or_else(|reason| to_json::<()>(&Err(reason))).unwrap_or_default()
 }

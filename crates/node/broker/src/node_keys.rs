@@ -11,31 +11,31 @@ use serde::{Deserialize, Serialize};
 
 use crate::policy::Accounts;
 
-/// Tells the node that has the key with this id to replace it, because it is about to be revoked.
-/// Afterwards the others would refuse that node, perhaps before it has heard why.
+/// Tells the node that has the key with this id to replace it, because it is about to be revoked. Afterwards the others would reject that node, perhaps before it has heard why.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ReplaceKey(pub String);
 
 link::request!(ReplaceKey, "node.replace_key", IdempotentWrite, Background => ());
 
 impl Accounts {
-    /// Begins to serve [`ReplaceKey`].
-    pub(crate) fn serve(&self) {
+    /// Registers the handler for [`ReplaceKey`].
+    pub(crate) fn register_handlers(&self) {
         self.node.link().serve(&self.guard, async |guard: Arc<Guard>, ReplaceKey(id), _| {
             let _ = env::blocking(move || guard.replace_key(&id)).await;
         });
     }
-    /// Runs until the future is dropped. Returns at once unless the cluster issues the node's key.
-    pub(crate) async fn tend_node_keys(self) {
+    /// Periodically records this node's TLS key in the metadata, and on the quorum's leader revokes the keys of nodes that have left. Runs until the future is dropped. Returns at once unless the cluster's own CA certifies the node's key.
+    pub(crate) async fn maintain_node_keys(self) {
         while self.guard.has_managed_key() {
-            let changes = [self.own_key_update(), self.revocations_of_former_nodes()].concat();
-            // The next round repeats what has failed.
+            let changes = [self.local_key_update(), self.revocations_of_former_nodes()].concat();
+            // The next iteration repeats what has failed.
             let _ = self.change_policy(&self.guard.own_node(), changes).await;
             env::clock::sleep(RELOAD_EVERY).await;
         }
     }
 
-    fn own_key_update(&self) -> Vec<Change> {
+    /// The change that records the id of this node's TLS key in the metadata. Empty if it is there already, or the node is not registered.
+    fn local_key_update(&self) -> Vec<Change> {
         let image = self.node.image();
         let key_id = self.guard.managed_key_id();
         let is_recorded = image.policy().node_keys().get(&self.node.id.0) == key_id.as_ref();
@@ -45,6 +45,7 @@ impl Accounts {
         vec![Change::SetNodeKey(self.node.id.0, key_id)]
     }
 
+    /// The changes that revoke the TLS keys of nodes that have left the cluster, and remove them from the metadata. Empty unless this node leads the quorum.
     fn revocations_of_former_nodes(&self) -> Vec<Change> {
         let image = self.node.image();
         let quorum = self.node.quorum_status();
@@ -55,15 +56,14 @@ impl Accounts {
         // The quorum may need a removed node's own vote to go on without it, so the key outlasts
         // the vote.
         let is_member = |node: NodeId| {
-            let mut in_quorum = quorum.voters.iter().chain(&quorum.observers);
-            image.broker(node).is_some() || in_quorum.any(|member| member.node == node)
+            let mut quorum_members = quorum.voters.iter().chain(&quorum.observers);
+            image.broker(node).is_some() || quorum_members.any(|member| member.node == node)
         };
         let keys = image.policy().node_keys();
 
         let mut changes = Vec::new();
         for (&node, key_id) in keys.iter().filter(|(node, _)| !is_member(NodeId(**node))) {
-            // A restored cluster has the keys of nodes that were never its own. And a node that has
-            // joined with a copy of another's folder has that node's key.
+            // A restored cluster has the keys of nodes that were never its own. And a node that has joined with a copy of another's data directory has that node's key. Those keys are only forgotten, not revoked.
             let was_member = !image.directories(NodeId(node)).is_empty();
             let is_in_use =
                 keys.iter().any(|(other, id)| id == key_id && is_member(NodeId(*other)));

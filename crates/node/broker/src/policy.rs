@@ -19,7 +19,7 @@ pub struct Accounts {
 }
 
 impl Accounts {
-    /// Makes changes for a caller whose permission has been checked, and writes each to the audit log.
+    /// Changes users, ACLs, quotas or tokens for a caller whose permission has been checked, and writes each change to the audit log. Returns a result for each change, once all live nodes have it.
     #[env::boxed]
     pub async fn change_policy(
         &self,
@@ -30,42 +30,41 @@ impl Accounts {
             return Ok(Vec::new());
         }
 
-        let policy = self.guard.policy();
-        let operation = self.operation_for(caller, changes.clone());
+        let old_policy = self.guard.policy();
+        let operation = self.policy_operation(caller, changes.clone());
         let quorum = self.node.quorum.clone();
         let guard = self.guard.clone();
         let caller = caller.clone();
 
         // In a task of its own, so that a client cannot escape the audit log by leaving.
-        let audited = env::spawn(async move {
+        let submit_and_audit = env::spawn(async move {
             let outcome = match quorum.submit(operation).await {
                 Ok(Outcome::PolicyChanged(results)) => Ok(results),
                 Ok(other) => Err(QuorumUnavailable(format!("answered {other:?}"))),
                 Err(error) => Err(QuorumUnavailable(error.to_string())),
             };
-            for (at, change) in changes.iter().enumerate() {
-                let result = match outcome.as_ref().map(|results| results.get(at)) {
+            for (index, change) in changes.iter().enumerate() {
+                let audit_result = match outcome.as_ref().map(|results| results.get(index)) {
                     Ok(Some(Ok(()))) => "done".to_owned(),
-                    Ok(Some(Err(invalid))) => invalid.to_string(),
+                    Ok(Some(Err(error))) => error.to_string(),
                     Ok(None) | Err(_) => "unknown".to_owned(),
                 };
-                let texts = ["ChangePolicy", &change.to_string(), &result];
-                guard.changed_values(&caller, texts, &revoked_tokens(&policy, change));
+                let audit_fields = ["ChangePolicy", &change.to_string(), &audit_result];
+                guard.changed_values(&caller, audit_fields, &revoked_tokens(&old_policy, change));
             }
             outcome
         });
-        let results = audited.await.map_err(|error| QuorumUnavailable(error.to_string()))??;
+        let results =
+            submit_and_audit.await.map_err(|error| QuorumUnavailable(error.to_string()))??;
         self.node.catch_up().await;
         self.node.spread_metadata().await;
         Ok(results)
     }
 
-    /// The operation that makes `changes`, unless the caller's login has ended before they reach
-    /// the controller, or they would leave no administrator.
+    /// Builds the metadata operation that makes `changes` to users, ACLs, quotas or tokens. The controller rejects it if the caller's credentials have ended before it arrives, or if it would leave no administrator.
     ///
-    /// Revocations are exempt. They take several operations, and an early one may end the caller's
-    /// own login.
-    fn operation_for(&self, caller: &Caller, changes: Vec<Change>) -> Operation {
+    /// Revocations are exempt. They take several operations, and an early one may end the caller's own credentials.
+    fn policy_operation(&self, caller: &Caller, changes: Vec<Change>) -> Operation {
         if changes.iter().all(Change::is_revocation) {
             return Operation::ChangePolicy(changes);
         }
@@ -73,42 +72,49 @@ impl Accounts {
         Operation::ChangePolicyAs { login, administrators: self.guard.administrators(), changes }
     }
 
-    /// The policy with every change that the cluster has made so far.
+    /// The users, ACLs, quotas and tokens with every change that the cluster has made so far.
     #[env::boxed]
     pub async fn newest_policy(&self) -> Result<Arc<Policy>, QuorumUnavailable> {
+        // An empty change goes through the controller, so this node is up to date when it returns.
         self.node.submit(Operation::ChangePolicy(Vec::new())).await?;
         Ok(self.guard.policy())
     }
 
-    /// Gives the first super user the password in `admin.password`, if that value is new. Without that setting, the founder of a
-    /// cluster in which nobody could log in makes up a password, and returns it.
+    /// Makes sure at startup that somebody can log in as a super user. Gives the first super user the password in `admin.password`, if that value is new. Without that setting, the node that founds a cluster in which nobody could log in generates a password, and returns it. Otherwise returns `None`.
     #[env::boxed]
+    #[deprecated = "RN:pub:4663614:ensure_admin:ensure_admin_password"]
     pub async fn ensure_admin(&self) -> Result<Option<Secret>, QuorumUnavailable> {
         let config = self.node.config();
         let policy = self.guard.policy();
         let listeners = &config.security.listeners;
-        let has_passwords =
-            listeners.iter().flat_map(|it| &it.mechanisms).any(|it| *it != Mechanism::OauthBearer);
-        if !has_passwords {
+        let uses_passwords = listeners
+            .iter()
+            .flat_map(|listener| &listener.mechanisms)
+            .any(|mechanism| *mechanism != Mechanism::OauthBearer);
+        if !uses_passwords {
             return Ok(None);
         }
         let Some(admin) = config.security.admin() else {
             return Ok(None);
         };
 
-        if let Some(given) = &config.security.admin_password {
-            return self.apply_admin_password(admin, given).await.map(|()| None);
+        if let Some(configured_password) = &config.security.admin_password {
+            return self.apply_admin_password(admin, configured_password).await.map(|()| None);
         }
 
-        let is_stored = |it: &String| {
-            it.strip_prefix("User:").is_some_and(|name| policy.users().contains_key(name))
+        let is_stored_user = |principal: &String| {
+            principal.strip_prefix("User:").is_some_and(|name| policy.users().contains_key(name))
         };
+        // The operator has deleted that user, and made another administrator.
         let is_replaced = policy.user_id(admin).is_none()
-            && self.guard.administrators().is_some_and(|all| all.has_one_with_password(&policy));
-        let has_others = config.security.super_users.iter().any(is_stored)
+            && self
+                .guard
+                .administrators()
+                .is_some_and(|administrators| administrators.has_one_with_password(&policy));
+        let has_other_logins = config.security.super_users.iter().any(is_stored_user)
             || is_replaced
-            || listeners.iter().any(|it| !it.plain_users.is_empty());
-        if has_others || !config.cluster_join.is_empty() {
+            || listeners.iter().any(|listener| !listener.plain_users.is_empty());
+        if has_other_logins || !config.cluster_join.is_empty() {
             return Ok(None);
         }
 
@@ -118,35 +124,37 @@ impl Accounts {
         Ok(Some(password))
     }
 
-    /// Makes `given` the password of `admin`, unless that would bring back a replaced password.
+    /// Applies the setting `admin.password` at startup: makes `password` that of the user `admin`, and ends the user's existing sessions. The metadata remembers the values that each node has started with, so that a restart does not bring back a password that a command or another node has replaced since.
     async fn apply_admin_password(
         &self,
         admin: &str,
-        given: &Secret,
+        password: &Secret,
     ) -> Result<(), QuorumUnavailable> {
         let image = self.node.image();
-        let is_in_force = image.policy().has_password(admin, given.expose());
+        let is_current_password = image.policy().has_password(admin, password.expose());
 
-        let recorded = image.policy().admin_passwords();
-        let is_unchanged = recorded.is_newest_of(self.node.id.0, admin, given.expose());
-        if is_in_force {
-            if !is_unchanged {
-                let record = Change::RecordAdminPassword(self.value_of(admin, given));
+        let password_history = image.policy().admin_passwords();
+        let is_same_as_last_start =
+            password_history.is_newest_of(self.node.id.0, admin, password.expose());
+        if is_current_password {
+            if !is_same_as_last_start {
+                let record =
+                    Change::RecordAdminPassword(self.admin_password_record(admin, password));
                 self.change_at_start(vec![record]).await?;
             }
-        } else if recorded.is_withdrawn(admin, given.expose()) {
+        } else if password_history.is_withdrawn(admin, password.expose()) {
             tracing::warn!(
                 user = admin,
                 "admin.password is ignored, because a command has changed or deleted the user since this value was in use; \
                  remove the setting, set it to the current password, or reset the password with a value that you have not used before"
             );
-        } else if is_unchanged {
+        } else if is_same_as_last_start {
             tracing::warn!(
                 user = admin,
                 "admin.password is ignored, because another node has started with a newer value; give all nodes the same value"
             );
         } else {
-            let mut changes = Change::admin_password(&self.value_of(admin, given));
+            let mut changes = Change::admin_password(&self.admin_password_record(admin, password));
             if image.policy().users().contains_key(admin) {
                 changes.push(Change::EndLogins(admin.to_owned(), self.node.env.random.next_u64()));
             }
@@ -156,31 +164,32 @@ impl Accounts {
         Ok(())
     }
 
-    fn value_of(&self, admin: &str, given: &Secret) -> AdminPassword {
-        AdminPassword::new(self.node.id.0, admin, given.expose(), &self.node.env.random.id())
+    fn admin_password_record(&self, admin: &str, password: &Secret) -> AdminPassword {
+        AdminPassword::new(self.node.id.0, admin, password.expose(), &self.node.env.random.id())
     }
 
-    /// Makes changes that the node's settings call for, and no client.
+    /// Makes changes to users that the node's settings call for, and no client. Fails if any of them is invalid.
     async fn change_at_start(&self, changes: Vec<Change>) -> Result<(), QuorumUnavailable> {
         let caller = self.guard.anonymous(Ipv4Addr::UNSPECIFIED.into());
         let results = self.change_policy(&caller, changes).await?;
         results
             .into_iter()
             .collect::<Result<(), _>>()
-            .map_err(|invalid| QuorumUnavailable(invalid.to_string()))
+            .map_err(|error| QuorumUnavailable(error.to_string()))
     }
 }
 
-/// The delegation tokens that a change would revoke, with their owners.
-fn revoked_tokens(before: &Policy, change: &Change) -> Vec<security::ValueChange> {
-    if before.tokens().is_empty()
+/// The delegation tokens that a change would revoke, with their owners, for the audit log.
+fn revoked_tokens(old_policy: &Policy, change: &Change) -> Vec<security::ValueChange> {
+    if old_policy.tokens().is_empty()
         || !matches!(change, Change::DeleteUser { .. } | Change::RevokeKey { .. })
     {
         return Vec::new();
     }
-    let mut after = before.clone();
-    after.apply(change);
-    let revoked = before.tokens().iter().filter(|(id, _)| !after.tokens().contains_key(*id));
+    let mut new_policy = old_policy.clone();
+    new_policy.apply(change);
+    let revoked =
+        old_policy.tokens().iter().filter(|(id, _)| !new_policy.tokens().contains_key(*id));
     let changes = revoked.map(|(id, token)| security::ValueChange {
         name: format!("token {id}"),
         old: Some(token.owner.to_string()),

@@ -1,29 +1,31 @@
-//! What an operator's tools ask a node, mostly about recovery, in JSON inside an Envelope request.
+//! What an operator's tools request from a node, mostly about recovery, in JSON inside an Envelope request.
 //!
-//! A node answers while it starts too, because a cluster without a majority has no other way to be asked. The front end
-//! checks the caller's rights: [`changes_nothing`] tells what needs fewer.
+//! A node responds while it starts too, because a cluster without a majority has no other way to be reached. The front end
+//! checks the caller's permissions: [`is_read_only_request`] tells what needs fewer.
 
 use metadata::{NodeId, PartitionAtEpoch};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// A question begins with these bytes.
-pub(crate) const PREFIX: &[u8] = b"\xff\xffask1";
+/// An operator's request begins with these bytes.
+pub(crate) const OPERATOR_REQUEST_PREFIX: &[u8] = b"\xff\xffask1";
 
-/// The client id with which a tool gets an answer from a node that is still starting.
+/// The client id with which a tool gets a response from a node that is still starting.
+#[deprecated = "RN:pub:1057858:CLIENT_ID:OPERATOR_CLIENT_ID"]
 pub const CLIENT_ID: &str = "walser-operator";
 
-/// A question, with the type of its answer.
+/// A request of an operator's tool, with the type of its response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[deprecated = "RN:pub:6538248:Question:OperatorRequest"]
 pub enum Question {
     /// What is wrong: a [`crate::Condition`].
     Condition,
     /// What a recovery of the cluster would do: a [`crate::ClusterPlan`].
     PlanCluster,
-    /// Recover the cluster. The answer is empty.
+    /// Recover the cluster. The response is empty.
     RecoverCluster {
-        /// The survivors of the plan that a person has confirmed.
+        /// The survivors of the plan that an operator has confirmed.
         survivors: Vec<NodeId>,
         /// The one of them that does it.
         newest: NodeId,
@@ -40,8 +42,9 @@ pub enum Question {
     },
 }
 
-/// The replica that a person has chosen.
+/// The replica that an operator has chosen as the leader of a partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:9545010:Choice:LeaderChoice"]
 pub struct Choice {
     /// The partition as the plan showed it.
     pub of: PartitionAtEpoch,
@@ -53,12 +56,13 @@ impl Question {
     /// The bytes for an Envelope request.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        // Questions always have a JSON form.
-        [PREFIX, &serde_json::to_vec(self).unwrap_or_default()].concat()
+        // These requests always have a JSON form.
+        [OPERATOR_REQUEST_PREFIX, &serde_json::to_vec(self).unwrap_or_default()].concat()
     }
 }
 
-/// Reads an answer, or the reason why there is none.
+/// Decodes the response to an [`OperatorRequest`], or the reason why the node has rejected it.
+#[deprecated = "RN:pub:1336533:read_answer:decode_response"]
 pub fn read_answer<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     serde_json::from_slice(bytes)
         .map_err(|error| format!("the node's answer cannot be read: {error}"))?
@@ -66,17 +70,19 @@ pub fn read_answer<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
 
 /// Whether a message is a [`Question`].
 #[must_use]
+#[deprecated = "RN:pub:3864979:is_question:is_operator_request"]
 pub fn is_question(message: &[u8]) -> bool {
-    message.starts_with(PREFIX)
+    message.starts_with(OPERATOR_REQUEST_PREFIX)
 }
 
-/// Whether a message only asks for the [`crate::Condition`] or the [`crate::Overview`].
+/// Whether a message is an operator's request that only reads the cluster's health or the balancer's overview.
 #[must_use]
+#[deprecated = "RN:pub:5855364:changes_nothing:is_read_only_request"]
 pub fn changes_nothing(message: &[u8]) -> bool {
-    let harmless = [
+    let read_only_requests = [
         Question::Condition,
         Question::Overview { as_if_asked: false },
         Question::Overview { as_if_asked: true },
     ];
-    is_question(message) && harmless.iter().any(|question| message == question.encode())
+    is_question(message) && read_only_requests.iter().any(|request| message == request.encode())
 }

@@ -16,23 +16,23 @@ use security::Guard;
 use tokio::sync::watch;
 
 use crate::broker::{Broker, OpenedNode};
-use crate::recovery::cluster::RecoveryNode;
-use crate::waiting::{Stage, StartingState, WaitingNode, defaults};
+use crate::recovery::cluster::ClusterRecovery;
+use crate::waiting::{StartStage, StartingState, WaitingNode, to_controller_defaults};
 use config::BrokerConfig;
 use replicas::log_dirs::{ClaimedLogDirs, METADATA_DIR};
 use replicas::{StartError, address};
 
 /// A node that is about to start.
+#[deprecated = "RN:pub:3018504:Starting:PreparedStart"]
 pub struct Starting {
-    waiting: WaitingNode,
+    starting_node: WaitingNode,
     endpoints: Vec<Endpoint>,
     clock: Arc<ClusterClock>,
     bucket: Option<Bucket>,
 }
 
 impl Broker {
-    /// Starts a node. `endpoints` are the addresses that clients are told to connect to. A node that is not alone
-    /// has to answer the others meanwhile, see [`Broker::open`].
+    /// Starts a node. `endpoints` are the addresses that clients are told to connect to. A node that is not alone has to respond to the others meanwhile, see [`Broker::prepare_start`].
     pub fn start(
         env: Env,
         config: BrokerConfig,
@@ -41,7 +41,8 @@ impl Broker {
         Box::pin(async move { Broker::open(env, config, endpoints).await?.finish().await })
     }
 
-    /// Prepares a start, so that the caller can answer other nodes and people while [`Starting::finish`] waits.
+    /// Prepares a start, so that the caller can respond to other nodes and operators while [`PreparedStart::finish`] waits.
+    #[deprecated = "RN:pub:5747284:open:prepare_start"]
     pub fn open(
         env: Env,
         config: BrokerConfig,
@@ -52,44 +53,46 @@ impl Broker {
 }
 
 impl Starting {
-    /// What the node shows while [`Starting::finish`] runs.
+    /// A handle that responds to other nodes and operators while [`PreparedStart::finish`] runs.
     #[must_use]
+    #[deprecated = "RN:pub:9584634:waiting:starting_node"]
     pub fn waiting(&self) -> WaitingNode {
-        self.waiting.clone()
+        self.starting_node.clone()
     }
 
-    /// Starts the node. Dropping the future is like a kill, which the data directory survives at any moment.
+    /// Starts the node: opens its metadata, waits for its cluster, and opens its partitions. Logs what it waits for meanwhile. Dropping the future is like a kill, which the data directory survives at any moment.
     pub fn finish(self) -> BoxFuture<'static, Result<Arc<Broker>, StartError>> {
         Box::pin(async move {
-            let waiting = self.waiting();
+            let starting_node = self.waiting();
             let start = async {
-                let opened = self.open().await?;
+                let opened = self.open_metadata().await?;
 
-                // A node that waits for its cluster already answers other nodes, so it has to follow new certificates.
+                // A node that waits for its cluster already responds to other nodes, so it has to follow new certificates.
                 let guard = opened.guard.clone();
-                let watch = async {
+                let reload_certificates = async {
                     guard.watch_certificates().await;
                     std::future::pending::<std::convert::Infallible>().await
                 };
                 tokio::select! {
                     biased;
-                    started = Broker::start_now(opened) => started,
-                    never = watch => match never {},
+                    result = Broker::complete_start(opened) => result,
+                    never = reload_certificates => match never {},
                 }
             };
             tokio::select! {
-                started = Box::pin(start) => started,
-                never = waiting.tell() => match never {},
+                result = Box::pin(start) => result,
+                never = starting_node.log_wait_reasons() => match never {},
             }
         })
     }
 
-    /// Determines the node id, locks the data directory, and opens the metadata quorum.
-    async fn open(self) -> Result<OpenedNode, StartError> {
-        let Starting { waiting, endpoints, clock, bucket } = self;
-        let StartingState { env, config, guard, stage } = &*waiting.0;
-        let for_nodes = endpoints.iter().find(|endpoint| endpoint.name == config.node_listener);
-        let address = for_nodes.or(endpoints.first()).map(address);
+    /// The first half of a start: determines the node id, locks the data directory, and opens the metadata quorum. From then on, the node can take part in a recovery of the cluster.
+    async fn open_metadata(self) -> Result<OpenedNode, StartError> {
+        let Starting { starting_node, endpoints, clock, bucket } = self;
+        let StartingState { env, config, guard, stage } = &*starting_node.0;
+        let inter_broker_endpoint =
+            endpoints.iter().find(|endpoint| endpoint.name == config.node_listener);
+        let address = inter_broker_endpoint.or(endpoints.first()).map(address);
         let mut quorum_config = QuorumConfig {
             address: address.clone(),
             node_listener: config.node_listener.clone(),
@@ -100,36 +103,40 @@ impl Starting {
         };
 
         let address = address.unwrap_or_default();
-        let config = identify(&waiting, &address, &mut quorum_config).await?;
-        let claimed = ClaimedLogDirs::take(env, &config)?;
+        let config = resolve_node_id(&starting_node, &address, &mut quorum_config).await?;
+        let claimed_dirs = ClaimedLogDirs::take(env, &config)?;
+        // Writes the node's security files, now that the directory is locked.
         guard.settle(&address)?;
 
         let node = NodeId(config.node_id);
-        quorum_config.cluster_id = Some(claimed.cluster_id().to_owned());
-        quorum_config.defaults = defaults(&config, node);
+        quorum_config.cluster_id = Some(claimed_dirs.cluster_id().to_owned());
+        quorum_config.defaults = to_controller_defaults(&config, node);
         let metadata_dir = config.metadata_log_dir.join(METADATA_DIR);
         let quorum = Quorum::open(env.clone(), metadata_dir, node, quorum_config).await?;
-        let members = quorum.clone();
-        let admitting = config.cluster_join.clone();
+        // Lets the security layer look up the addresses of the other members: those in the quorum, and those on the join list.
+        let quorum_handle = quorum.clone();
+        let join_list = config.cluster_join.clone();
         guard.know_members(move || {
-            let known = members.status().peers.into_iter().filter_map(|peer| peer.address);
-            known.chain(admitting.iter().cloned()).collect()
+            let peer_addresses =
+                quorum_handle.status().peers.into_iter().filter_map(|peer| peer.address);
+            peer_addresses.chain(join_list.iter().cloned()).collect()
         });
 
-        let for_cluster = if quorum.is_alone() { Ok(()) } else { guard.check_for_cluster() };
-        if let Err(error) = guard.check_logins_kept(quorum.image().policy()).and(for_cluster) {
+        let cluster_check = if quorum.is_alone() { Ok(()) } else { guard.check_for_cluster() };
+        // A cluster that was secured must not start without authentication.
+        if let Err(error) = guard.check_logins_kept(quorum.image().policy()).and(cluster_check) {
             quorum.shutdown().await;
             return Err(error.into());
         }
 
-        let recovery = Arc::new(RecoveryNode::new(env, node, quorum.clone(), &config));
-        recovery.serve();
-        stage.send_replace(Stage::Open(node, quorum.clone()));
+        let recovery = Arc::new(ClusterRecovery::new(env, node, quorum.clone(), &config));
+        recovery.register_handlers();
+        stage.send_replace(StartStage::MetadataOpen(node, quorum.clone()));
         Ok(OpenedNode {
             env: env.clone(),
             config,
             endpoints,
-            claimed,
+            claimed_dirs,
             quorum,
             recovery,
             guard: guard.clone(),
@@ -138,7 +145,7 @@ impl Starting {
     }
 }
 
-/// Sets up the bucket, the cluster clock and security: the parts of a start that need no other node.
+/// Sets up tiered storage, the clock that follows the cluster's time, and security: the parts of a start that need no other node.
 async fn prepare(
     env: Env,
     config: BrokerConfig,
@@ -149,7 +156,7 @@ async fn prepare(
         .remote
         .bucket
         .as_ref()
-        .map(|it| Bucket::open(&env, it))
+        .map(|bucket_config| Bucket::open(&env, bucket_config))
         .transpose()
         .map_err(StartError::Bucket)?;
 
@@ -160,24 +167,23 @@ async fn prepare(
         guard.check_for_cluster()?;
     }
 
-    let shown = StartingState {
+    let state = StartingState {
         env: guard.env_of_node(),
         config,
         guard,
-        stage: watch::Sender::new(Stage::Begun),
+        stage: watch::Sender::new(StartStage::Initial),
     };
-    Ok(Starting { waiting: WaitingNode(Arc::new(shown)), endpoints, clock, bucket })
+    Ok(Starting { starting_node: WaitingNode(Arc::new(state)), endpoints, clock, bucket })
 }
 
-/// Returns the settings with the node id: the operator's choice, else that of the data directory, else one from the cluster. A node
-/// without metadata looks for its cluster first, if it is meant to be one of several.
-async fn identify(
-    waiting: &WaitingNode,
+/// Returns the settings with the node id: the operator's choice, else that of the data directory, else one from the cluster. A node without metadata looks for its cluster first, if it is meant to be one of several. `quorum_config` is updated to join the cluster that it has found, or to found a new one.
+async fn resolve_node_id(
+    starting_node: &WaitingNode,
     address: &str,
-    quorum: &mut QuorumConfig,
+    quorum_config: &mut QuorumConfig,
 ) -> Result<BrokerConfig, StartError> {
-    let StartingState { env, config, stage, .. } = &*waiting.0;
-    // `ClaimedLogDirs::take` reports what is wrong with the directory.
+    let StartingState { env, config, stage, .. } = &*starting_node.0;
+    // Claiming the log directories reports what is wrong with this one.
     let Ok(identity) = Claim::look(&*env.disk, &config.metadata_log_dir) else {
         return Ok(config.clone());
     };
@@ -188,19 +194,26 @@ async fn identify(
         }
         _ => config.clone(),
     };
-    if !quorum.expects_others || !Quorum::is_empty(env, &config.metadata_log_dir.join(METADATA_DIR))
+    if !quorum_config.expects_others
+        || !Quorum::is_empty(env, &config.metadata_log_dir.join(METADATA_DIR))
     {
         return Ok(config);
     }
 
-    let wanted = (config.node_id_is_set || identity.is_some()).then_some(NodeId(config.node_id));
-    let seeker =
-        Seeker::new(env, address.to_owned(), quorum.join.clone(), config.is_on_join_list, wanted);
+    let requested_id =
+        (config.node_id_is_set || identity.is_some()).then_some(NodeId(config.node_id));
+    let seeker = Seeker::new(
+        env,
+        address.to_owned(),
+        quorum_config.join.clone(),
+        config.is_on_join_list,
+        requested_id,
+    );
 
-    stage.send_replace(Stage::Seeking(seeker.clone()));
+    stage.send_replace(StartStage::SeekingCluster(seeker.clone()));
     let outcome = seeker.seek().await;
     // Other nodes connect again, and reach the quorum once it is open.
-    stage.send_replace(Stage::Begun);
+    stage.send_replace(StartStage::Initial);
     seeker.link().close();
 
     match outcome? {
@@ -215,13 +228,13 @@ async fn identify(
 
             config = config.with_node_id(admission.node.0, "the cluster");
             config.cluster_id = Some(admission.cluster_id);
-            quorum.join.push(admission.leader);
-            quorum.identity = admission.identity;
-            config.cluster_join.clone_from(&quorum.join);
+            quorum_config.join.push(admission.leader);
+            quorum_config.identity = admission.identity;
+            config.cluster_join.clone_from(&quorum_config.join);
         }
         SeekOutcome::Nothing => {
             tracing::info!("no node on the join list has a cluster, so this one founds it");
-            quorum.join.clear();
+            quorum_config.join.clear();
             config.cluster_join.clear();
         }
     }

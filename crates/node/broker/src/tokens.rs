@@ -1,6 +1,6 @@
 //! Delegation tokens (KIP-48): creates, renews, expires and lists them. Expired tokens are removed when a new one is created.
 //!
-//! A token logs in without the credential that asked for it, so the revocation of a certificate's key has to end tokens too.
+//! A token logs in without the credential that requested it, so the revocation of a certificate's key has to end tokens too.
 
 use access::{Action, Change, Invalid, Resource, ResourceKind, Secret, Token};
 use security::Caller;
@@ -9,10 +9,11 @@ use crate::policy::Accounts;
 use replicas::error::QuorumUnavailable;
 
 /// The most removals of tokens in one entry of the metadata log.
-const REMOVALS_MAX: usize = 500;
+const REMOVALS_PER_ENTRY_MAX: usize = 500;
 
-/// Why a request about tokens is refused.
+/// Why a request about delegation tokens is rejected.
 #[derive(Debug, thiserror::Error)]
+#[deprecated = "RN:pub:8086810:TokenRefusal:TokenError"]
 pub enum TokenRefusal {
     /// The caller has not logged in, has done so with a token, or its login has ended.
     #[error("tokens need authentication with something other than a token")]
@@ -38,7 +39,7 @@ pub enum TokenRefusal {
 }
 
 impl Accounts {
-    /// Creates a token for `owner`, which the caller may do. `lifetime_ms` can only shorten the longest lifetime.
+    /// Creates a delegation token for `owner`, and returns it with its secret. The caller's permission for that owner has been checked. `lifetime_ms` can only shorten the configured maximum. Also removes all expired tokens.
     #[env::boxed]
     pub async fn create_token(
         &self,
@@ -49,9 +50,10 @@ impl Accounts {
     ) -> Result<(Token, Secret), TokenRefusal> {
         let authorities = self.guard.authorities_of(caller).ok_or(TokenRefusal::NotAllowed)?;
         let random = security::random_text(&self.node.env);
+        // The id records the caller's certificate key and CAs, so that revoking them ends the token.
         let id = Token::new_id(&random, caller.key_id(), &authorities);
         let secret = self.token_secret(caller, &id)?;
-        if !renewers.iter().chain([&owner]).all(|it| it.starts_with("User:")) {
+        if !renewers.iter().chain([&owner]).all(|principal| principal.starts_with("User:")) {
             return Err(TokenRefusal::NotUser);
         }
 
@@ -70,15 +72,16 @@ impl Accounts {
         };
 
         let policy = self.guard.policy();
-        let expired = policy.tokens().values().filter(|it| it.expires_ms <= now_ms);
+        let expired = policy.tokens().values().filter(|token| token.expires_ms <= now_ms);
         let removals =
-            expired.map(|it| Change::SetTokenExpiry { id: it.id.clone(), expires_ms: None });
+            expired.map(|token| Change::SetTokenExpiry { id: token.id.clone(), expires_ms: None });
         let changes = removals.chain([Change::AddToken(token.clone())]).collect();
+        // Only the last result, that of the new token, matters.
         self.change_policy(caller, changes).await?.pop().transpose()?;
         Ok((token, secret))
     }
 
-    /// Lets the token with this secret expire after `period_ms`, or ends it now. Returns its expiry.
+    /// Renews the delegation token with this secret, so that it expires after `period_ms`, or without a period ends it now. Returns its expiry time. The token has to belong to the caller.
     #[env::boxed]
     pub async fn expire_token(
         &self,
@@ -86,11 +89,14 @@ impl Accounts {
         secret: &[u8],
         period_ms: Option<i64>,
     ) -> Result<i64, TokenRefusal> {
+        // Only a check: this fails if the caller may not use tokens, or tokens are off.
         self.token_secret(caller, "")?;
         let policy = self.newest_policy().await?;
         let now_ms = self.node.env.clock.wall_ms();
         let has_secret = |token: &&Token| {
-            self.guard.token_secret(&token.id).is_some_and(|it| it.matches(secret))
+            self.guard
+                .token_secret(&token.id)
+                .is_some_and(|token_secret| token_secret.matches(secret))
         };
         let token = policy.tokens().values().find(has_secret).ok_or(Invalid::NotFound)?;
         if !token.belongs_to(caller.principal()) {
@@ -106,39 +112,38 @@ impl Accounts {
         Ok(expires_ms.unwrap_or(now_ms))
     }
 
-    /// The valid tokens that a caller may see. The secret is empty unless the token belongs to the caller.
+    /// The valid delegation tokens that a caller may see. The secret is empty unless the token belongs to the caller.
+    #[deprecated = "RN:pub:2478616:tokens:describe_tokens"]
     pub fn tokens(&self, caller: &Caller) -> Result<Vec<(Token, Secret)>, TokenRefusal> {
         // Only a check: this fails if the caller may not use tokens, or tokens are off.
         self.token_secret(caller, "")?;
         let policy = self.guard.policy();
         let now_ms = self.node.env.clock.wall_ms();
-        let may =
+        let is_permitted =
             |action, kind, name: &str| self.guard.permits(caller, action, Resource { kind, name });
-        let valid = (policy.tokens().values())
+        let valid_tokens = (policy.tokens().values())
             .filter(|token| now_ms < token.expires_ms && self.guard.trusts_token(token));
-        let shown = valid.filter_map(|token| {
-            let is_own = token.belongs_to(caller.principal());
-            let secret = if is_own { self.guard.token_secret(&token.id) } else { None };
+        let visible_tokens = valid_tokens.filter_map(|token| {
+            let belongs_to_caller = token.belongs_to(caller.principal());
+            let secret = if belongs_to_caller { self.guard.token_secret(&token.id) } else { None };
             let is_visible = secret.is_some()
-                || may(Action::Describe, ResourceKind::DelegationToken, &token.id)
-                || may(Action::DescribeTokens, ResourceKind::User, &token.owner);
+                || is_permitted(Action::Describe, ResourceKind::DelegationToken, &token.id)
+                || is_permitted(Action::DescribeTokens, ResourceKind::User, &token.owner);
             is_visible.then(|| (token.clone(), secret.unwrap_or_default()))
         });
-        Ok(shown.collect())
+        Ok(visible_tokens.collect())
     }
 
-    /// Revokes a certificate's key for a caller whose permission has been checked. `subject` is empty if it is unknown.
+    /// Revokes a certificate's key for a caller whose permission has been checked. `subject` is that of the certificate, or empty if it is unknown.
     ///
-    /// The revocation itself removes the tokens that the key has asked for. The key's holder could also read the secret of each token that
-    /// belongs to its principal, so those tokens are ended too. The subject and the key's own tokens tell the principal.
+    /// The revocation itself removes the delegation tokens that were requested with the key. The key's holder could also read the secret of each token that belongs to its principal, so those tokens are ended too. The subject and the key's own tokens tell the principal.
     ///
-    /// Those tokens end before the revocation, because a mirror does not retry a key that is revoked. A second pass ends the tokens that
-    /// were created in between.
+    /// Those tokens end before the revocation, because a mirror of this cluster does not retry a key that is revoked. A second pass ends the tokens that were created in between.
     #[env::boxed]
     pub async fn revoke_key(
         &self,
         caller: &Caller,
-        id: String,
+        key_id: String,
         subject: String,
     ) -> Result<Result<(), Invalid>, QuorumUnavailable> {
         let mut principals = if subject.is_empty() {
@@ -148,20 +153,21 @@ impl Accounts {
         };
         let policy = self.newest_policy().await?;
         for token in policy.tokens().values() {
-            if token.key_id() == Some(id.as_str()) && !principals.contains(&token.requester) {
+            if token.key_id() == Some(key_id.as_str()) && !principals.contains(&token.requester) {
                 principals.push(token.requester.clone());
             }
         }
 
-        // A revocation that will be refused ends no token. The key's own tokens stay for now, so that a retry learns the principal too.
-        let revocation = Change::RevokeKey { id: id.clone(), subject };
+        // A revocation that will be rejected ends no token. The key's own tokens stay for now, so that a retry learns the principal too.
+        let revocation = Change::RevokeKey { id: key_id.clone(), subject };
         if policy.check(&revocation).is_ok() {
-            self.remove_tokens(caller, Some(principals.as_slice()), Some(id.as_str())).await?;
-            self.node.tell_live_nodes(&crate::node_keys::ReplaceKey(id.clone())).await;
+            self.remove_tokens(caller, Some(principals.as_slice()), Some(key_id.as_str())).await?;
+            // A node that uses this key has to replace it first, or the others would reject it.
+            self.node.tell_live_nodes(&crate::node_keys::ReplaceKey(key_id.clone())).await;
         }
 
-        if let Some(Err(invalid)) = self.change_policy(caller, vec![revocation]).await?.pop() {
-            return Ok(Err(invalid));
+        if let Some(Err(error)) = self.change_policy(caller, vec![revocation]).await?.pop() {
+            return Ok(Err(error));
         }
         self.revoke_tokens(caller, Some(principals)).await?;
         Ok(Ok(()))
@@ -178,7 +184,7 @@ impl Accounts {
         self.remove_tokens(caller, principals.as_deref(), None).await
     }
 
-    /// Like [`Accounts::revoke_tokens`], but keeps the tokens that the key `spared_key` has asked for.
+    /// Ends the delegation tokens that belong to one of `principals`, or all for `None`. Keeps those that were requested with the certificate key `spared_key`. Returns how many have ended.
     async fn remove_tokens(
         &self,
         caller: &Caller,
@@ -189,22 +195,25 @@ impl Accounts {
         let mut removals = Vec::new();
         for token in policy.tokens().values() {
             let is_spared = spared_key.is_some() && token.key_id() == spared_key;
-            if !is_spared && principals.is_none_or(|all| all.iter().any(|it| token.belongs_to(it)))
+            if !is_spared
+                && principals.is_none_or(|principals_to_revoke| {
+                    principals_to_revoke.iter().any(|principal| token.belongs_to(principal))
+                })
             {
                 removals.push(Change::SetTokenExpiry { id: token.id.clone(), expires_ms: None });
             }
         }
 
-        let mut ended = 0;
-        for chunk in removals.chunks(REMOVALS_MAX) {
-            // A removal is refused only if its token is already gone.
+        let mut ended_count = 0;
+        for chunk in removals.chunks(REMOVALS_PER_ENTRY_MAX) {
+            // A removal is rejected only if its token is already gone.
             let results = self.change_policy(caller, chunk.to_vec()).await?;
-            ended += results.iter().filter(|it| it.is_ok()).count();
+            ended_count += results.iter().filter(|result| result.is_ok()).count();
         }
-        Ok(ended)
+        Ok(ended_count)
     }
 
-    /// The secret for an id, if the caller may use tokens at all.
+    /// The secret of the delegation token with this id. Fails if the caller may not use tokens at all, or they are off.
     fn token_secret(&self, caller: &Caller, id: &str) -> Result<Secret, TokenRefusal> {
         if self.guard.is_revoked(caller) || !caller.may_manage_tokens() {
             return Err(TokenRefusal::NotAllowed);

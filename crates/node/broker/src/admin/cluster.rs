@@ -10,28 +10,31 @@ use replicas::Intent;
 use replicas::error::QuorumUnavailable;
 use serde::{Deserialize, Serialize};
 
-use super::operation::{AdminOperation, Administration, Plan, change};
+use super::operation::{AdminOperation, Administration, Plan, value_change};
 use crate::balance::BalanceCommand;
 use crate::cluster::ElectionResults;
 use crate::questions::Choice;
 
 /// Why an operation on the cluster has failed.
 #[derive(Debug, thiserror::Error)]
+#[deprecated = "RN:pub:506817:ClusterRefusal:ClusterOperationError"]
 pub enum ClusterRefusal {
-    /// The controller refused it.
+    /// The controller has rejected it.
     #[error(transparent)]
+    #[deprecated = "RN:pub:5403667:Declined:Rejected"]
     Declined(#[from] Refusal),
-    /// The controller does not answer.
+    /// The controller does not respond.
     #[error(transparent)]
     Unavailable(#[from] QuorumUnavailable),
 }
 
-/// Begins or cancels moves of partitions to other nodes.
+/// Begins or cancels reassignments of partitions to other nodes.
 #[derive(Clone, Debug)]
 pub struct Reassign {
     /// The partitions. The results are in this order.
     pub partitions: Vec<NewReplicas>,
     /// Whether a partition may get another number of replicas.
+    #[deprecated = "RN:pub:4694434:may_change_factor:allow_replication_factor_change"]
     pub may_change_factor: bool,
 }
 
@@ -46,6 +49,7 @@ pub struct ElectLeaders {
 
 /// Which replica an election chooses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:5140756:Election:ElectionType"]
 pub enum Election {
     /// The preferred one.
     Preferred,
@@ -53,7 +57,7 @@ pub enum Election {
     Unclean,
 }
 
-/// Elects the replicas that a person has chosen. Returns for each why it was not elected, if it was not.
+/// Elects the replicas that an operator has chosen. Returns for each why it was not elected, if it was not.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RecoverPartitions(pub Vec<Choice>);
 
@@ -68,21 +72,23 @@ pub struct UpdateFeatures(pub BTreeMap<String, i16>);
 /// An operation that needs `Alter` on the cluster, and is submitted by itself.
 pub trait ClusterOperation: Send + Sized + 'static {
     /// Its name in the audit log.
+    #[deprecated = "RN:pub:2100081:NAME:AUDIT_NAME"]
     const NAME: &'static str;
     /// What it returns.
     type Output: Send + 'static;
 
-    /// What it would change now.
+    /// Describes what the operation would change now, for the audit log.
     fn plan(&self, admin: &Administration) -> Plan;
 
-    /// Carries it out.
+    /// Submits the operation to the controller, or only has it validated if `mode` says so.
     fn submit(
         self,
         admin: &Administration,
-        intent: &Intent,
+        mode: &Intent,
     ) -> impl Future<Output = Result<Self::Output, ClusterRefusal>> + Send;
 
-    /// The number of its partitions that were refused.
+    /// The number of its partitions that the controller has rejected.
+    #[deprecated = "RN:pub:5822202:refused_count:rejected_count"]
     fn refused_count(_output: &Self::Output) -> usize {
         0
     }
@@ -101,16 +107,17 @@ impl<O: ClusterOperation> AdminOperation for O {
         ClusterOperation::plan(self, admin)
     }
 
+    /// Submits the operations one after the other. The results are in order.
     async fn apply(
-        all: Vec<O>,
+        operations: Vec<O>,
         admin: &Administration,
-        intent: &Intent,
+        mode: &Intent,
     ) -> Vec<Result<O::Output, ClusterRefusal>> {
-        let mut outcomes = Vec::new();
-        for operation in all {
-            outcomes.push(operation.submit(admin, intent).await);
+        let mut results = Vec::new();
+        for operation in operations {
+            results.push(operation.submit(admin, mode).await);
         }
-        outcomes
+        results
     }
 
     fn result(output: &O::Output) -> String {
@@ -125,33 +132,35 @@ impl ClusterOperation for BalanceCommand {
     const NAME: &'static str = "Balance";
     type Output = ();
 
+    /// Describes the command for the audit log, with the old and new value of what it changes.
     fn plan(&self, admin: &Administration) -> Plan {
         let image = admin.replicas.node.image();
-        let changed = match self {
+        let change = match self {
             BalanceCommand::Serve(node, new) => {
                 let old = image.broker(*node).map(|_| image.service(*node));
-                Some(change("service", old, Some(*new)))
+                Some(value_change("service", old, Some(*new)))
             }
             BalanceCommand::Factor(topic, new) => {
                 let old = image.topic(topic).map(|topic| topic.factor(0));
-                Some(change("replication.factor", old, Some(usize::from(*new))))
+                Some(value_change("replication.factor", old, Some(usize::from(*new))))
             }
             BalanceCommand::Pause(new) => {
-                Some(change("paused", Some(image.balancing().is_paused), Some(*new)))
+                Some(value_change("paused", Some(image.balancing().is_paused), Some(*new)))
             }
             BalanceCommand::Rebalance => None,
         };
-        Plan::of(self, Vec::from_iter(changed))
+        Plan::new(self, Vec::from_iter(change))
     }
 
-    async fn submit(self, admin: &Administration, intent: &Intent) -> Result<(), ClusterRefusal> {
-        let steer = match self {
+    /// Submits an operator's command for the balancer to the controller.
+    async fn submit(self, admin: &Administration, mode: &Intent) -> Result<(), ClusterRefusal> {
+        let command = match self {
             BalanceCommand::Serve(node, service) => Steer::Serve(node, service),
             BalanceCommand::Factor(topic, factor) => Steer::SetFactor(topic, factor),
             BalanceCommand::Rebalance => Steer::Begin(Round::Asked),
             BalanceCommand::Pause(is_paused) => Steer::Pause(is_paused),
         };
-        Ok(admin.replicas.node.note(intent.wrap(Operation::Steer(steer))).await??)
+        Ok(admin.replicas.node.note(mode.wrap(Operation::Steer(command))).await??)
     }
 }
 
@@ -159,34 +168,39 @@ impl ClusterOperation for Reassign {
     const NAME: &'static str = "AlterPartitionReassignments";
     type Output = Vec<Result<(), Refusal>>;
 
+    /// Lists the old and the new replicas of each existing partition in the request, for the audit log.
     fn plan(&self, admin: &Administration) -> Plan {
         let image = admin.replicas.node.image();
-        let changes = self.partitions.iter().filter_map(|asked| {
-            let topic = image.topic(&asked.topic)?;
-            let old = &topic.partition(asked.partition)?.replicas;
-            // A cancelled move returns to its origin.
-            let origin = topic.reassignments.get(&asked.partition).map(|moving| &*moving.origin);
-            let new = asked.replicas.as_deref().or(origin)?;
-            let name = format_args!("replicas of {}-{}", topic.name, asked.partition);
-            Some(change(name, Some(listed(old.iter())), Some(listed(new))))
+        let changes = self.partitions.iter().filter_map(|requested| {
+            let topic = image.topic(&requested.topic)?;
+            let old = &topic.partition(requested.partition)?.replicas;
+            // A request without replicas cancels the reassignment, which restores the original ones.
+            let original_replicas = topic
+                .reassignments
+                .get(&requested.partition)
+                .map(|reassignment| &*reassignment.origin);
+            let new = requested.replicas.as_deref().or(original_replicas)?;
+            let name = format_args!("replicas of {}-{}", topic.name, requested.partition);
+            Some(value_change(name, Some(comma_separated(old.iter())), Some(comma_separated(new))))
         });
-        Plan::of(Resource::CLUSTER, changes.collect())
+        Plan::new(Resource::CLUSTER, changes.collect())
     }
 
+    /// Submits the reassignments to the controller in chunks. Returns a result for each partition, in order.
     async fn submit(
         self,
         admin: &Administration,
-        intent: &Intent,
+        mode: &Intent,
     ) -> Result<Self::Output, ClusterRefusal> {
         let mut results = Vec::new();
-        for some in self.partitions.chunks(PARTITIONS_PER_OPERATION_MAX) {
+        for chunk in self.partitions.chunks(PARTITIONS_PER_OPERATION_MAX) {
             let operation = Operation::Reassign {
-                partitions: some.to_vec(),
+                partitions: chunk.to_vec(),
                 may_change_factor: self.may_change_factor,
             };
-            match admin.replicas.node.submit(intent.wrap(operation)).await? {
-                Outcome::Reassigned(more) => results.extend(more),
-                other => return Err(unexpected(&other)),
+            match admin.replicas.node.submit(mode.wrap(operation)).await? {
+                Outcome::Reassigned(chunk_results) => results.extend(chunk_results),
+                other => return Err(unexpected_outcome_error(&other)),
             }
         }
         Ok(results)
@@ -206,22 +220,23 @@ impl ClusterOperation for ElectLeaders {
             Election::Preferred => "preferred",
             Election::Unclean => "unclean",
         };
-        Plan::of(subject, Vec::new())
+        Plan::new(subject, Vec::new())
     }
 
+    /// Elects the preferred replicas, or in an unclean election those with the longest logs. Returns a result for each partition.
     async fn submit(
         self,
         admin: &Administration,
-        intent: &Intent,
+        mode: &Intent,
     ) -> Result<ElectionResults, ClusterRefusal> {
         Ok(match self.election {
             Election::Preferred => {
                 let operation =
                     Operation::ElectLeaders { partitions: self.partitions, unclean: false };
-                admin.cluster.elect(intent.wrap(operation)).await?
+                admin.cluster.submit_election(mode.wrap(operation)).await?
             }
             Election::Unclean => {
-                Box::pin(admin.cluster.elect_longest(self.partitions, intent)).await?
+                Box::pin(admin.cluster.elect_unclean(self.partitions, mode)).await?
             }
         })
     }
@@ -235,22 +250,23 @@ impl ClusterOperation for RecoverPartitions {
     const NAME: &'static str = "RecoverPartitions";
     type Output = Vec<Option<String>>;
 
+    /// Lists the old and the chosen leader of each partition, for the audit log.
     fn plan(&self, admin: &Administration) -> Plan {
         let image = admin.replicas.node.image();
-        let changes = self.0.iter().filter_map(|Choice { of, leader }| {
-            let topic = image.topic_by_id(of.topic)?;
-            let name = format_args!("leader of {}-{}", topic.name, of.partition);
-            Some(change(name, topic.partition(of.partition)?.leader, *leader))
+        let changes = self.0.iter().filter_map(|Choice { of: partition_id, leader }| {
+            let topic = image.topic_by_id(partition_id.topic)?;
+            let name = format_args!("leader of {}-{}", topic.name, partition_id.partition);
+            Some(value_change(name, topic.partition(partition_id.partition)?.leader, *leader))
         });
-        Plan::of(Resource::CLUSTER, changes.collect())
+        Plan::new(Resource::CLUSTER, changes.collect())
     }
 
     async fn submit(
         self,
         admin: &Administration,
-        intent: &Intent,
+        mode: &Intent,
     ) -> Result<Self::Output, ClusterRefusal> {
-        Ok(Box::pin(admin.cluster.recover_partitions(&self.0, intent)).await?)
+        Ok(Box::pin(admin.cluster.recover_partitions(&self.0, mode)).await?)
     }
 
     fn refused_count(reasons: &Self::Output) -> usize {
@@ -263,14 +279,14 @@ impl ClusterOperation for UnregisterBroker {
     type Output = ();
 
     fn plan(&self, _: &Administration) -> Plan {
-        Plan::of(format_args!("node {}", self.0), Vec::new())
+        Plan::new(format_args!("node {}", self.0), Vec::new())
     }
 
-    async fn submit(self, admin: &Administration, intent: &Intent) -> Result<(), ClusterRefusal> {
-        let operation = intent.wrap(Operation::UnregisterBroker { node: self.0 });
+    async fn submit(self, admin: &Administration, mode: &Intent) -> Result<(), ClusterRefusal> {
+        let operation = mode.wrap(Operation::UnregisterBroker { node: self.0 });
         match admin.replicas.node.submit(operation).await? {
             Outcome::BrokerUnregistered(outcome) => Ok(outcome?),
-            other => Err(unexpected(&other)),
+            other => Err(unexpected_outcome_error(&other)),
         }
     }
 }
@@ -279,30 +295,31 @@ impl ClusterOperation for UpdateFeatures {
     const NAME: &'static str = "UpdateFeatures";
     type Output = ();
 
+    /// Lists the old and the new level of each feature, for the audit log.
     fn plan(&self, admin: &Administration) -> Plan {
         let image = admin.replicas.node.image();
-        let changes = self
-            .0
-            .iter()
-            .map(|(name, level)| change(name, image.features().get(name).copied(), Some(*level)));
-        Plan::of(Resource::CLUSTER, changes.collect())
+        let changes = self.0.iter().map(|(name, level)| {
+            value_change(name, image.features().get(name).copied(), Some(*level))
+        });
+        Plan::new(Resource::CLUSTER, changes.collect())
     }
 
-    async fn submit(self, admin: &Administration, intent: &Intent) -> Result<(), ClusterRefusal> {
-        let operation = intent.wrap(Operation::UpdateFeatures { levels: self.0 });
+    /// Submits the new feature levels to the controller. Fails with the first one that it rejects.
+    async fn submit(self, admin: &Administration, mode: &Intent) -> Result<(), ClusterRefusal> {
+        let operation = mode.wrap(Operation::UpdateFeatures { levels: self.0 });
         match admin.replicas.node.submit(operation).await? {
             Outcome::FeaturesUpdated(results) => {
                 Ok(results.into_values().collect::<Result<(), Refusal>>()?)
             }
-            other => Err(unexpected(&other)),
+            other => Err(unexpected_outcome_error(&other)),
         }
     }
 }
 
-fn listed(nodes: impl IntoIterator<Item: Display>) -> String {
+fn comma_separated(nodes: impl IntoIterator<Item: Display>) -> String {
     Vec::from_iter(nodes.into_iter().map(|node| node.to_string())).join(",")
 }
 
-fn unexpected(outcome: &Outcome) -> ClusterRefusal {
+fn unexpected_outcome_error(outcome: &Outcome) -> ClusterRefusal {
     QuorumUnavailable(format!("answered {outcome:?}")).into()
 }

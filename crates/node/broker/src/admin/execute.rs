@@ -10,67 +10,72 @@ use super::operation::{
 };
 
 impl Administration {
-    /// Carries out operations for `author`, independently of each other. The outcomes are in order.
+    /// Authorizes, applies and audits administrative operations for `requester`, independently of each other. The results are in order.
     pub async fn execute<O: AdminOperation>(
         self: &Arc<Administration>,
-        author: Author,
+        requester: Author,
         operations: Vec<O>,
         mode: Mode,
     ) -> Vec<Outcome<O>> {
         // In a task of its own, so that a client cannot escape the audit log by leaving.
-        match env::spawn(self.clone().execute_to_end(author, operations, mode)).await {
-            Ok(outcomes) => outcomes,
+        match env::spawn(self.clone().authorize_and_apply(requester, operations, mode)).await {
+            Ok(results) => results,
             // The broker is stopping, and will end the connection.
             Err(_) => std::future::pending().await,
         }
     }
 
-    async fn execute_to_end<O: AdminOperation>(
+    /// Authorizes each operation, applies those that pass together, and writes each of these to the audit log. Dry runs and the operations of other nodes are not logged. Returns a result for each operation, in order.
+    async fn authorize_and_apply<O: AdminOperation>(
         self: Arc<Administration>,
-        author: Author,
+        requester: Author,
         operations: Vec<O>,
         mode: Mode,
     ) -> Vec<Outcome<O>> {
         let mut admitted = Vec::new();
-        let mut verdicts = Vec::new();
+        let mut admissions = Vec::new();
         for operation in operations {
-            let verdict = self.admit(&author, &operation, mode);
-            admitted.extend(verdict.is_ok().then_some(operation));
-            verdicts.push(verdict);
+            let admission = self.authorize_and_charge(&requester, &operation, mode);
+            admitted.extend(admission.is_ok().then_some(operation));
+            admissions.push(admission);
         }
 
-        let intent = match mode {
+        let submit_mode = match mode {
             Mode::DryRun => Intent::Validate,
-            Mode::Apply => Intent::applying(author.caller.login()),
+            Mode::Apply => Intent::applying(requester.caller.login()),
         };
-        let applied =
-            if admitted.is_empty() { Vec::new() } else { O::apply(admitted, &self, &intent).await };
+        let apply_results = if admitted.is_empty() {
+            Vec::new()
+        } else {
+            O::apply(admitted, &self, &submit_mode).await
+        };
 
-        let mut applied = applied.into_iter();
-        let outcomes = verdicts.into_iter().map_while(|verdict| {
-            let plan = match verdict {
+        let mut apply_results = apply_results.into_iter();
+        let results = admissions.into_iter().map_while(|admission| {
+            let plan = match admission {
                 Ok(plan) => plan,
                 Err(error) => return Some(Err(error)),
             };
-            let outcome = applied.next()?;
-            if mode == Mode::Apply && !author.caller.is_node() {
-                let result = outcome.as_ref().map_or_else(ToString::to_string, O::result);
-                let texts = [O::NAME, &plan.subject, &result];
-                self.guard.changed_values(&author.caller, texts, &plan.changes);
+            let apply_result = apply_results.next()?;
+            if mode == Mode::Apply && !requester.caller.is_node() {
+                let audit_result =
+                    apply_result.as_ref().map_or_else(ToString::to_string, O::result);
+                let audit_fields = [O::NAME, &plan.subject, &audit_result];
+                self.guard.changed_values(&requester.caller, audit_fields, &plan.changes);
             }
-            Some(outcome.map_err(AdminError::Refused))
+            Some(apply_result.map_err(AdminError::Refused))
         });
-        outcomes.collect()
+        results.collect()
     }
 
-    /// Authorizes, plans and charges an operation.
-    fn admit<O: AdminOperation>(
+    /// Checks that the requester may perform an operation, and charges the partitions that it creates or deletes to the requester's mutation quota. Returns the description of its changes for the audit log.
+    fn authorize_and_charge<O: AdminOperation>(
         &self,
-        author: &Author,
+        requester: &Author,
         operation: &O,
         mode: Mode,
     ) -> Result<Plan, AdminError<O::Refusal>> {
-        let Author { caller, client, throttling } = author;
+        let Author { caller, client, throttling } = requester;
         for (action, resource) in operation.permissions() {
             if !self.guard.allows(caller, action, resource) {
                 let (user, permission) = (caller.principal(), action.name());
@@ -82,6 +87,7 @@ impl Administration {
         let plan = operation.plan(self);
         let charge =
             |count: usize| self.guard.charge(caller, client, QuotaKind::Mutations, count as f64);
+        // Charging nothing returns the throttle time that earlier operations have caused.
         if *throttling == Throttling::Refuse && !charge(0).is_zero() {
             return Err(AdminError::Throttled);
         }

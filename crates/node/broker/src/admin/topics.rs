@@ -7,8 +7,8 @@ use metadata::{CreatedTopic, TopicId};
 use replicas::Intent;
 use replicas::topics::{CreateTopic, GrowTopic, TopicRefusal};
 
-use super::operation::{AdminOperation, Administration, Plan, change};
-use super::settings::change_of;
+use super::operation::{AdminOperation, Administration, Plan, value_change};
+use super::settings::redacted_setting_change;
 
 /// Deletes a topic with its records.
 #[derive(Clone, Debug)]
@@ -28,32 +28,37 @@ impl AdminOperation for CreateTopic {
         vec![(Action::Create, Resource::topic(&self.name))]
     }
 
+    /// Describes the new topic for the audit log: its partition count, replication factor and settings. Its partitions count against the mutation quota, unless the topic exists already.
     fn plan(&self, admin: &Administration) -> Plan {
         if admin.replicas.node.image().topic(&self.name).is_some() {
-            return Plan::of(Resource::topic(&self.name), Vec::new());
+            return Plan::new(Resource::topic(&self.name), Vec::new());
         }
-        let count = match self.assignments.len() {
-            0 => {
-                valid_count(self.partitions.unwrap_or(admin.replicas.node.config().num_partitions))
-            }
-            assigned => assigned,
+        let partition_count = match self.assignments.len() {
+            0 => chargeable_partitions(
+                self.partitions.unwrap_or(admin.replicas.node.config().num_partitions),
+            ),
+            assigned_count => assigned_count,
         };
-        let mut plan = resizing(&self.name, None, Some(count));
-        let assigned = self.assignments.values().next().map(|replicas| replicas.len().to_string());
-        let factor = assigned.or(self.replication_factor.map(|factor| factor.to_string()));
-        plan.changes.extend(factor.map(|factor| change("replication.factor", None, Some(factor))));
-        let settings = self.configs.iter();
+        let mut plan = partition_count_plan(&self.name, None, Some(partition_count));
+        let assigned_factor =
+            self.assignments.values().next().map(|replicas| replicas.len().to_string());
+        let factor = assigned_factor.or(self.replication_factor.map(|factor| factor.to_string()));
         plan.changes
-            .extend(settings.map(|(key, value)| change_of(Scope::Topic, key, None, Some(value))));
+            .extend(factor.map(|factor| value_change("replication.factor", None, Some(factor))));
+        let settings = self.configs.iter();
+        plan.changes.extend(
+            settings
+                .map(|(key, value)| redacted_setting_change(Scope::Topic, key, None, Some(value))),
+        );
         plan
     }
 
     async fn apply(
-        all: Vec<Self>,
+        topics: Vec<Self>,
         admin: &Administration,
-        intent: &Intent,
+        mode: &Intent,
     ) -> Vec<Result<CreatedTopic, TopicRefusal>> {
-        admin.replicas.create_topics(all, intent).await
+        admin.replicas.create_topics(topics, mode).await
     }
 }
 
@@ -66,21 +71,23 @@ impl AdminOperation for GrowTopic {
         vec![(Action::Alter, Resource::topic(&self.name))]
     }
 
+    /// Describes the old and the new partition count for the audit log. Only added partitions of an existing topic count against the mutation quota.
     fn plan(&self, admin: &Administration) -> Plan {
-        let old = admin.replicas.node.image().topic(&self.name).map(|topic| topic.partitions.len());
-        let new = valid_count(self.total);
+        let old_count =
+            admin.replicas.node.image().topic(&self.name).map(|topic| topic.partitions.len());
+        let new_count = chargeable_partitions(self.total);
         Plan {
-            mutations: new.saturating_sub(old.unwrap_or(new)),
-            ..resizing(&self.name, old, Some(new))
+            mutations: new_count.saturating_sub(old_count.unwrap_or(new_count)),
+            ..partition_count_plan(&self.name, old_count, Some(new_count))
         }
     }
 
     async fn apply(
-        all: Vec<Self>,
+        topics: Vec<Self>,
         admin: &Administration,
-        intent: &Intent,
+        mode: &Intent,
     ) -> Vec<Result<(), TopicRefusal>> {
-        admin.replicas.grow_topics(all, intent).await
+        admin.replicas.grow_topics(topics, mode).await
     }
 }
 
@@ -93,32 +100,41 @@ impl AdminOperation for DeleteTopic {
         vec![(Action::Delete, Resource::topic(&self.name))]
     }
 
+    /// Describes for the audit log that the topic loses all its partitions, which count against the mutation quota.
     fn plan(&self, admin: &Administration) -> Plan {
         let image = admin.replicas.node.image();
-        resizing(&self.name, image.topic_by_id(self.id).map(|topic| topic.partitions.len()), None)
+        partition_count_plan(
+            &self.name,
+            image.topic_by_id(self.id).map(|topic| topic.partitions.len()),
+            None,
+        )
     }
 
+    /// Deletes the topics by their ids. The results are in order.
     async fn apply(
-        all: Vec<Self>,
+        topics: Vec<Self>,
         admin: &Administration,
-        intent: &Intent,
+        mode: &Intent,
     ) -> Vec<Result<(), TopicRefusal>> {
-        let ids = all.iter().map(|topic| topic.id).collect();
-        let outcomes = admin.replicas.delete_topics(ids, intent).await;
-        outcomes.into_iter().map(|outcome| outcome.map(drop)).collect()
+        let ids = topics.iter().map(|topic| topic.id).collect();
+        let results = admin.replicas.delete_topics(ids, mode).await;
+        results.into_iter().map(|result| result.map(drop)).collect()
     }
 }
 
-/// The plan for a topic whose number of partitions changes. `None` means that it does not exist.
-fn resizing(topic: &str, old: Option<usize>, new: Option<usize>) -> Plan {
+/// Describes that a topic's number of partitions changes, for the audit log and the mutation quota. `None` means that the topic does not exist.
+fn partition_count_plan(topic: &str, old: Option<usize>, new: Option<usize>) -> Plan {
     Plan {
         subject: Resource::topic(topic).to_string(),
-        changes: vec![change("partitions", old, new)],
+        changes: vec![value_change("partitions", old, new)],
         mutations: old.unwrap_or(0).abs_diff(new.unwrap_or(0)),
     }
 }
 
-/// A number of partitions that the controller refuses counts as none, and so costs no quota.
-fn valid_count(asked: i32) -> usize {
-    usize::try_from(asked).ok().filter(|count| *count <= PARTITIONS_PER_OPERATION_MAX).unwrap_or(0)
+/// The requested number of partitions, or 0 if the controller will reject it, so that it costs no quota.
+fn chargeable_partitions(requested: i32) -> usize {
+    usize::try_from(requested)
+        .ok()
+        .filter(|count| *count <= PARTITIONS_PER_OPERATION_MAX)
+        .unwrap_or(0)
 }

@@ -11,32 +11,33 @@ use log::{LogDir, Watermarks};
 use metadata::{Image, NodeId, TopicId, TopicImage, Trust};
 use serde::{Deserialize, Serialize};
 
-use crate::waiting::defaults;
+use crate::waiting::to_controller_defaults;
 use config::BrokerConfig;
 use env::Env;
 use metadata::{Defaults, Quorum};
 use std::path::PathBuf;
 
-/// Asks a node for its saved high watermarks, and whether its data directory has lost records.
+/// Requests a node's saved high watermarks, and whether its data directory has lost records.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct ReadSaved;
-link::request!(ReadSaved, "recovery.saved", Read, Background => Result<Saved, String>);
+struct ReadSavedWatermarks;
+link::request!(ReadSavedWatermarks, "recovery.saved", Read, Background => Result<SavedWatermarks, String>);
 
-/// Asks the survivor with the newest metadata what a recovery of the cluster would do.
+/// Requests from the survivor with the newest metadata what a recovery of the cluster would do.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct PlanCluster;
 link::request!(PlanCluster, "recovery.plan", Read, Background => Result<ClusterPlan, String>);
 
-/// Asks the survivor with the newest metadata to recover the cluster, if exactly these nodes are left.
+/// Requests that the survivor with the newest metadata recovers the cluster, if exactly these nodes are left.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct RecoverCluster(Vec<NodeId>);
 link::request!(RecoverCluster, "recovery.recover", Conditional, Background => Result<(), String>);
 
-/// How long a survivor may take to answer, with its own questions to the others.
-const ANSWER_WITHIN: Duration = Duration::from_secs(45);
+/// How long a survivor may take to respond, with its own requests to the others.
+const RECOVERY_REQUEST_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// What a recovery of the cluster would do.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:3977543:ClusterPlan:ClusterRecoveryPlan"]
 pub struct ClusterPlan {
     /// The nodes that stay.
     pub survivors: Vec<NodeId>,
@@ -61,7 +62,7 @@ pub struct PartitionRisk {
     pub kept_end: i64,
     /// What it may lose.
     pub risk: Risk,
-    /// Whether it refuses `acks=all` until more nodes join.
+    /// Whether it rejects `acks=all` until more nodes join.
     pub lacks_replicas: bool,
     /// Whether the topic has `delivery.delay`.
     pub delays_delivery: bool,
@@ -70,6 +71,7 @@ pub struct PartitionRisk {
 /// Which acknowledged records a partition may lose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[deprecated = "RN:pub:9415543:Risk:DataLossRisk"]
 pub enum Risk {
     /// None, because each is on more nodes than are gone.
     Nothing,
@@ -81,10 +83,10 @@ pub enum Risk {
     Everything,
 }
 
-/// A survivor's saved high watermarks. `is_whole` is false if its data directory is lost, old or a copy.
+/// A survivor's saved high watermarks. `is_trusted` is false if its data directory is lost, old or a copy.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Saved {
-    is_whole: bool,
+pub(crate) struct SavedWatermarks {
+    is_trusted: bool,
     /// Whether all its log directories are known to hold no records.
     is_empty: bool,
     offsets: Vec<((TopicId, i32), i64)>,
@@ -92,14 +94,14 @@ pub(crate) struct Saved {
 
 /// What a survivor has saved, with its offsets in a map.
 struct Survivor {
-    is_whole: bool,
+    is_trusted: bool,
     is_empty: bool,
     offsets: BTreeMap<(TopicId, i32), i64>,
 }
 
-/// A node that answers questions about the recovery of the cluster. Its metadata is open, but it may still be starting.
+/// Plans and performs the recovery of a cluster that has lost its majority, on one node. Its metadata is open, but it may still be starting.
 #[derive(Debug)]
-pub(crate) struct RecoveryNode {
+pub(crate) struct ClusterRecovery {
     pub(crate) env: Env,
     pub(crate) node: NodeId,
     pub(crate) quorum: Quorum,
@@ -107,134 +109,147 @@ pub(crate) struct RecoveryNode {
     pub(crate) defaults: Defaults,
 }
 
-impl RecoveryNode {
+impl ClusterRecovery {
+    /// Creates the part of `node` that can recover a cluster without a majority. It needs only the metadata, so it also works while the node starts.
     pub(crate) fn new(
         env: &Env,
         node: NodeId,
         quorum: Quorum,
         config: &BrokerConfig,
-    ) -> RecoveryNode {
+    ) -> ClusterRecovery {
         let log_dirs = config.log_dirs.clone();
-        let defaults = defaults(config, node);
-        RecoveryNode { env: env.clone(), node, quorum, log_dirs, defaults }
+        let controller_defaults = to_controller_defaults(config, node);
+        ClusterRecovery { env: env.clone(), node, quorum, log_dirs, defaults: controller_defaults }
     }
 
-    /// Reads the high watermarks that this node has saved in its log directories.
-    pub(crate) async fn saved(&self) -> Result<Saved, String> {
+    /// Reads the high watermarks that this node has saved in its log directories, and tells whether its data can be trusted: it is not empty, old or a copy.
+    pub(crate) async fn read_saved_watermarks(&self) -> Result<SavedWatermarks, String> {
         let disk = self.env.disk.clone();
         let dirs = self.log_dirs.clone();
         let is_trusted = self.quorum.status().trust == Trust::Whole;
         let read = move || {
-            let all = dirs.iter().flat_map(|dir| Watermarks::read(&*disk, dir).offsets);
-            let offsets = all
+            let watermarks = dirs.iter().flat_map(|dir| Watermarks::read(&*disk, dir).offsets);
+            let offsets = watermarks
                 .map(|((topic, partition), offset)| ((TopicId(topic), partition), offset.0))
                 .collect();
             let is_empty = dirs.iter().all(|dir| LogDir::holds_no_records(&*disk, dir));
-            Saved { is_whole: is_trusted && !is_empty, is_empty, offsets }
+            SavedWatermarks { is_trusted: is_trusted && !is_empty, is_empty, offsets }
         };
         env::blocking(read).await.map_err(|error| error.to_string())
     }
 
-    /// Begins to serve the requests of other nodes. A node does so while it starts too, because a
-    /// cluster without a majority has no running node.
-    pub(crate) fn serve(self: &Arc<Self>) {
+    /// Registers the handlers for the requests of other nodes about a recovery. A node does so while it starts too, because a cluster without a majority has no running node.
+    pub(crate) fn register_handlers(self: &Arc<Self>) {
         let link = self.quorum.link();
-        link.serve(self, async |node: Arc<Self>, ReadSaved, _| node.saved().await);
-        link.serve(self, async |node: Arc<Self>, PlanCluster, _| node.plan_here().await);
+        link.serve(self, async |node: Arc<Self>, ReadSavedWatermarks, _| {
+            node.read_saved_watermarks().await
+        });
+        link.serve(self, async |node: Arc<Self>, PlanCluster, _| node.handle_plan().await);
         link.serve(self, async |node: Arc<Self>, RecoverCluster(survivors), _| {
-            node.recover_here(survivors).await
+            node.handle_recover(survivors).await
         });
     }
 
+    /// Sends a request about the recovery to `node`. A failure to reach it becomes an error text that names it.
     async fn call<T, R: link::Request<Response = Result<T, String>>>(
         &self,
         node: NodeId,
         request: &R,
     ) -> Result<T, String> {
-        let response = self.quorum.link().call(node, request, ANSWER_WITHIN).await;
+        let response = self.quorum.link().call(node, request, RECOVERY_REQUEST_TIMEOUT).await;
         response.map_err(|error| format!("node {node}: {error}"))?
     }
 
-    /// Asks the survivor with the newest metadata to plan a recovery of the cluster.
+    /// Has the surviving node with the newest metadata plan a recovery of a cluster that has lost its majority.
     pub(crate) async fn plan(&self) -> Result<ClusterPlan, String> {
-        let found = self.quorum.survivors().await.map_err(|error| error.to_string())?;
-        self.call(found.newest, &PlanCluster).await
+        let survivors = self.quorum.survivors().await.map_err(|error| error.to_string())?;
+        self.call(survivors.newest, &PlanCluster).await
     }
 
-    async fn plan_here(&self) -> Result<ClusterPlan, String> {
-        let found = self.quorum.survivors().await.map_err(|error| error.to_string())?;
-        if found.newest != self.node {
+    /// Plans the recovery of a cluster that has lost its majority, on the surviving node with the newest metadata. Collects the saved high watermarks of all survivors, and lists what each partition may lose, internal topics last. Changes nothing.
+    async fn handle_plan(&self) -> Result<ClusterPlan, String> {
+        let reachable = self.quorum.survivors().await.map_err(|error| error.to_string())?;
+        if reachable.newest != self.node {
             return Err("the survivors do not all reach each other; repair that first".to_owned());
         }
 
         let mut survivors = BTreeMap::new();
-        for &node in &found.nodes {
-            let Saved { is_whole, is_empty, offsets } = self.call(node, &ReadSaved).await?;
+        for &node in &reachable.nodes {
+            let SavedWatermarks { is_trusted, is_empty, offsets } =
+                self.call(node, &ReadSavedWatermarks).await?;
             let offsets = offsets.into_iter().collect();
-            survivors.insert(node, Survivor { is_whole, is_empty, offsets });
+            survivors.insert(node, Survivor { is_trusted, is_empty, offsets });
         }
 
         let image = self.quorum.image();
-        let (internal, others): (Vec<_>, Vec<_>) = image.topics().partition(|topic| topic.internal);
-        let topics = others.into_iter().chain(internal);
-        let partitions = topics.flat_map(|topic| self.risks(&image, topic, &survivors)).collect();
+        let (internal_topics, user_topics): (Vec<_>, Vec<_>) =
+            image.topics().partition(|topic| topic.internal);
+        let topics = user_topics.into_iter().chain(internal_topics);
+        let partitions =
+            topics.flat_map(|topic| self.partition_risks(&image, topic, &survivors)).collect();
         Ok(ClusterPlan {
-            survivors: found.nodes,
-            gone: found.gone,
-            newest: found.newest,
+            survivors: reachable.nodes,
+            gone: reachable.gone,
+            newest: reachable.newest,
             partitions,
         })
     }
 
-    /// What each partition of `topic` may lose if only `survivors` remain.
-    fn risks(
+    /// Estimates which acknowledged records each partition of `topic` may lose if only the nodes `survivors` remain.
+    fn partition_risks(
         &self,
         image: &Image,
         topic: &TopicImage,
         survivors: &BTreeMap<NodeId, Survivor>,
     ) -> Vec<PartitionRisk> {
-        let is_whole = |node: &NodeId| survivors.get(node).is_some_and(|it| it.is_whole);
-        let risks = (0..).zip(&topic.partitions).map(|(number, partition)| {
-            let kept_by: Vec<NodeId> = partition
+        let is_trusted_survivor =
+            |node: &NodeId| survivors.get(node).is_some_and(|survivor| survivor.is_trusted);
+        let risks = (0..).zip(&topic.partitions).map(|(partition_index, partition)| {
+            let surviving_replicas: Vec<NodeId> = partition
                 .replicas
                 .iter()
                 .copied()
-                .filter(|node| survivors.get(node).is_some_and(|it| !it.is_empty))
+                .filter(|node| survivors.get(node).is_some_and(|survivor| !survivor.is_empty))
                 .collect();
 
-            let saved = kept_by
+            let saved_watermarks = surviving_replicas
                 .iter()
-                .filter_map(|node| survivors.get(node)?.offsets.get(&(topic.id, number)));
-            let missing = partition.replicas.iter().filter(|node| !is_whole(node)).count();
-            let has_complete = partition.complete().any(|node| is_whole(&node));
-            let min_in_sync = self.defaults.min_in_sync(image, topic, number);
-            let risk = if kept_by.is_empty() {
+                .filter_map(|node| survivors.get(node)?.offsets.get(&(topic.id, partition_index)));
+            let missing_count =
+                partition.replicas.iter().filter(|node| !is_trusted_survivor(node)).count();
+            // `complete` yields the replicas that the metadata knows to have all committed records.
+            let has_complete_survivor = partition.complete().any(|node| is_trusted_survivor(&node));
+            let min_in_sync = self.defaults.min_in_sync(image, topic, partition_index);
+            let risk = if surviving_replicas.is_empty() {
                 Risk::Everything
-            } else if !has_complete {
+            } else if !has_complete_survivor {
                 Risk::Behind
-            } else if missing < min_in_sync.min(partition.replicas.len()) {
+            } else if missing_count < min_in_sync.min(partition.replicas.len()) {
+                // Each acknowledged record is on at least `min_in_sync` replicas, so one of them has survived.
                 Risk::Nothing
             } else {
                 Risk::Latest
             };
 
             // A topic without a fixed number of replicas drops those of the lost nodes, and its default follows.
-            let replicas = if topic.fixed_factor { topic.factor(number) } else { survivors.len() };
-            let needed = self.defaults.min_in_sync_with(image, topic, replicas);
+            let replication_factor =
+                if topic.fixed_factor { topic.factor(partition_index) } else { survivors.len() };
+            let min_in_sync_after =
+                self.defaults.min_in_sync_with(image, topic, replication_factor);
             PartitionRisk {
                 topic: topic.name.to_string(),
-                partition: number,
-                kept_end: saved.copied().max().unwrap_or(0),
-                kept_by,
+                partition: partition_index,
+                kept_end: saved_watermarks.copied().max().unwrap_or(0),
+                kept_by: surviving_replicas,
                 risk,
-                lacks_replicas: needed > survivors.len(),
+                lacks_replicas: min_in_sync_after > survivors.len(),
                 delays_delivery: super::delays_delivery(image, topic),
             }
         });
         risks.collect()
     }
 
-    /// Has `newest` recover the cluster with `survivors` as its only nodes.
+    /// Has `newest`, the surviving node with the newest metadata, recover the cluster with `survivors` as its only nodes.
     pub(crate) async fn recover(
         &self,
         survivors: Vec<NodeId>,
@@ -243,7 +258,7 @@ impl RecoveryNode {
         self.call(newest, &RecoverCluster(survivors)).await
     }
 
-    async fn recover_here(&self, survivors: Vec<NodeId>) -> Result<(), String> {
+    async fn handle_recover(&self, survivors: Vec<NodeId>) -> Result<(), String> {
         // In a task of its own, because the node's start continues at once and closes the connection that waits for this.
         let quorum = self.quorum.clone();
         let recovery = env::spawn(async move { quorum.recover(&survivors).await });

@@ -20,6 +20,7 @@ const HUNG_DISK_ADVICE: &str =
 
 /// The state of the cluster, as one node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:5290335:Condition:ClusterHealth"]
 pub struct Condition {
     /// The node; `None` if it has no id yet.
     pub node: Option<i32>,
@@ -41,6 +42,7 @@ pub struct Condition {
 
 /// One thing that is wrong.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:8510380:Problem:HealthProblem"]
 pub struct Problem {
     /// The kind of problem.
     pub id: Cow<'static, str>,
@@ -62,7 +64,7 @@ impl fmt::Display for Problem {
 }
 
 /// Builds a critical problem. `fix` tells the operator what to do, and `command` is a command that helps with it.
-fn critical(
+fn critical_problem(
     id: &'static str,
     summary: String,
     fix: &'static str,
@@ -77,62 +79,64 @@ fn critical(
     }
 }
 
-fn warning(id: &'static str, summary: String, fix: &'static str) -> Problem {
-    Problem { is_critical: false, ..critical(id, summary, fix, None) }
+fn warning_problem(id: &'static str, summary: String, fix: &'static str) -> Problem {
+    Problem { is_critical: false, ..critical_problem(id, summary, fix, None) }
 }
 
 impl Cluster {
-    /// What keeps the cluster from working, as this node sees it.
+    /// Collects what keeps the cluster from working, as this node sees it. Most problems are left out without a majority of the metadata quorum.
     #[must_use]
+    #[deprecated = "RN:pub:8720678:condition:health"]
     pub fn condition(&self) -> Condition {
         let image = self.node.image();
         let status = self.node.quorum.status();
-        let mut condition = Condition::of(self.node.id, &self.node.quorum, &status);
-        condition.problems.extend(self.slow_nodes(&image));
-        if condition.has_majority {
+        let mut health = Condition::from_quorum(self.node.id, &self.node.quorum, &status);
+        health.problems.extend(self.slow_node_problems(&image));
+        if health.has_majority {
             // Without a majority, the image may be long out of date.
-            condition.problems.extend(partitions(&image));
-            condition
+            health.problems.extend(partition_problems(&image));
+            health
                 .problems
-                .extend(ailing(&image, self.has_ailing_disk().then_some(self.node.id)));
-            condition.problems.extend(clocks(&status, self.node.quorum.disputes_time()));
-            condition.problems.extend(settings(&image));
-            condition.problems.extend(self.bucket_problems());
-            condition.problems.extend(self.read_only_bucket());
-            condition.problems.extend(self.paused_deletions());
-            condition.problems.extend(self.held_retention());
-            condition.problems.extend(paused_balancer(&image));
-            condition.problems.extend(not_upgraded(&image));
+                .extend(disk_problems(&image, self.has_unhealthy_disk().then_some(self.node.id)));
+            health.problems.extend(clock_problems(&status, &self.node.quorum));
+            health.problems.extend(setting_problems(&image));
+            health.problems.extend(self.bucket_problems());
+            health.problems.extend(self.read_only_bucket_problem());
+            health.problems.extend(self.paused_deletions_problem());
+            health.problems.extend(self.retention_hold_problem());
+            health.problems.extend(paused_balancer_problem(&image));
+            health.problems.extend(unfinished_upgrade_problem(&image));
         }
-        if condition.has_hung_disk() {
-            condition.problems.push(warning(
+        if health.has_hung_disk() {
+            health.problems.push(warning_problem(
                 "partial_view",
                 "While a disk hangs, this node cannot judge the rest of the cluster.".to_owned(),
                 "Ask another node, or ask again once the disk answers or its node is left out.",
             ));
         }
-        condition
+        health
     }
 
-    fn has_ailing_disk(&self) -> bool {
-        self.replicas.log_dirs.dirs().any(|it| it.is_full() || it.fenced().is_some())
+    fn has_unhealthy_disk(&self) -> bool {
+        self.replicas.log_dirs.dirs().any(|dir| dir.is_full() || dir.fenced().is_some())
     }
 
-    /// The problems that only this node knows: those with the bucket, slow links and reads, and the damage that it has found.
+    /// The health problems that only this node knows: those with tiered storage, slow links and reads, and the damaged records that it has found.
     #[must_use]
+    #[deprecated = "RN:pub:8473342:own_problems:local_problems"]
     pub fn own_problems(&self) -> Vec<Problem> {
         let node = self.node.id;
         let mut problems = self.bucket_problems();
-        problems.extend(self.slow_parts());
+        problems.extend(self.slow_link_and_read_problems());
         if let damaged @ 1.. = self.replicas.damaged_count() {
-            problems.push(warning(
+            problems.push(warning_problem(
                 "damaged",
                 format!("Damaged replicas on node {node} that are not repaired yet: {damaged}."),
                 "Start any node that is down. Otherwise restore the records from a backup, or trim them; the log of that node names them.",
             ));
         }
         if let repaired @ 1.. = self.replicas.repaired_count() {
-            problems.push(warning(
+            problems.push(warning_problem(
                 "repaired",
                 format!("Damage on node {node} that was repaired from other replicas since it started: {repaired}."),
                 "Check its disk, and replace it if the number grows.",
@@ -144,13 +148,14 @@ impl Cluster {
     /// The number of partitions that get no leader until an operator recovers them.
     #[must_use]
     pub fn partitions_awaiting_recovery(&self) -> usize {
-        Leaderless::of(&self.node.image()).unsafe_count
+        LeaderlessPartitions::from_image(&self.node.image()).unrecoverable_count
     }
 }
 
 impl Condition {
-    /// Whether the node can judge its cluster. Otherwise its metadata may be long out of date, and requests wait.
+    /// Whether the node's view of its cluster is current. Otherwise its metadata may be long out of date, and requests wait.
     #[must_use]
+    #[deprecated = "RN:pub:7404562:can_judge:has_current_view"]
     pub fn can_judge(&self) -> bool {
         self.has_majority && !self.is_waiting && !self.has_hung_disk()
     }
@@ -164,8 +169,8 @@ impl Condition {
     fn has_hung_disk(&self) -> bool {
         self.problems.iter().any(|problem| problem.id == "hung_disk" && problem.is_critical)
     }
-    /// The condition that follows from the quorum alone: whether there is a majority, and which nodes are silent, down or drained.
-    fn of(node: NodeId, quorum: &Quorum, status: &QuorumStatus) -> Condition {
+    /// The health that follows from the metadata quorum alone: whether there is a majority, and which nodes are silent, down or drained.
+    fn from_quorum(node: NodeId, quorum: &Quorum, status: &QuorumStatus) -> Condition {
         let has_majority = !quorum.is_cut_off();
         let image = quorum.image();
         let is_silent = |peer: &&PeerStatus| {
@@ -174,73 +179,79 @@ impl Condition {
         };
 
         // The advice for a lost majority includes a recovery, which would do harm if the fault is this node's own.
-        let has_own_fault = quorum.has_halted() || quorum.is_cut_off_by_hung_disk();
-        let mut problems =
-            Vec::from_iter((!has_majority && !has_own_fault).then(|| no_majority(status)));
+        let has_local_fault = quorum.has_halted() || quorum.is_cut_off_by_hung_disk();
+        let mut problems = Vec::from_iter(
+            (!has_majority && !has_local_fault).then(|| no_majority_problem(status)),
+        );
         problems.extend(status.stranger.as_ref().map(|address| {
-            critical(
+            critical_problem(
                 "other_cluster",
                 format!("The node at {address} takes this one for a member, but this node's data directory belongs to another cluster."),
                 "If this node has lost its disk, stop it, move its data directory away, and start it with --join.",
                 Some(&format!("walser start --join {address}")),
             )
         }));
-        problems.extend(status.peers.iter().filter_map(old_release));
+        problems.extend(status.peers.iter().filter_map(old_release_problem));
         Condition {
             node: Some(node.0),
             is_waiting: false,
             has_majority,
             version: Some(image.level().0),
             silent: status.peers.iter().filter(is_silent).map(|peer| peer.node.0).collect(),
-            down: image.brokers().filter(|it| it.fenced).map(|it| it.id.0).collect(),
+            down: image
+                .brokers()
+                .filter(|broker| broker.fenced)
+                .map(|broker| broker.id.0)
+                .collect(),
             services: image
                 .brokers()
-                .map(|it| (it.id.0, image.service(it.id)))
+                .map(|broker| (broker.id.0, image.service(broker.id)))
                 .filter(|(_, service)| *service != metadata::Service::Serving)
                 .collect(),
             problems,
         }
     }
 
-    /// The condition of a node that has opened its metadata, and is not registered yet.
-    pub(crate) fn of_starting(node: NodeId, quorum: &Quorum) -> Condition {
-        let mut condition =
-            Condition { is_waiting: true, ..Condition::of(node, quorum, &quorum.status()) };
+    /// The health of a node that has opened its metadata, and is not registered yet. It names what the start waits for.
+    pub(crate) fn for_starting_node(node: NodeId, quorum: &Quorum) -> Condition {
+        let mut health = Condition {
+            is_waiting: true,
+            ..Condition::from_quorum(node, quorum, &quorum.status())
+        };
         if quorum.reports_hung_disk(node) {
             let summary = format!("Node {node} has a hung disk, and cannot finish its start.");
-            condition.problems.push(critical("hung_disk", summary, HUNG_DISK_ADVICE, None));
-        } else if condition.has_majority {
+            health.problems.push(critical_problem("hung_disk", summary, HUNG_DISK_ADVICE, None));
+        } else if health.has_majority {
             let summary = "This node is catching up with the cluster's metadata.".to_owned();
-            condition.problems.push(critical(
+            health.problems.push(critical_problem(
                 "starting",
                 summary,
                 "Wait. If that takes long, read its log.",
                 None,
             ));
         }
-        condition
+        health
     }
 
     /// Adapts the advice for a node whose address has changed: `--join` instead of a recovery. That loses nothing, and the other nodes
     /// have probably moved too.
-    pub(crate) fn after_move(mut self) -> Condition {
-        for problem in self.problems.iter_mut().filter(|it| it.id == "no_majority") {
+    pub(crate) fn with_advice_for_new_address(mut self) -> Condition {
+        for problem in self.problems.iter_mut().filter(|problem| problem.id == "no_majority") {
             problem.command = Some("walser start --join HOST:PORT,HOST:PORT,...".to_owned());
         }
         self
     }
 
-    /// The condition of a node with an empty data directory that looks for its cluster. `obstacles` says why each address has not
-    /// admitted it.
-    pub(crate) fn of_empty(obstacles: &BTreeMap<String, String>) -> Condition {
-        let waits = obstacles
+    /// The health of a node with an empty data directory that looks for its cluster. `obstacles` says why each address on its join list has not admitted it.
+    pub(crate) fn for_empty_node(obstacles: &BTreeMap<String, String>) -> Condition {
+        let reasons = obstacles
             .iter()
-            .map(|(address, why)| format!(" {address}: {}.", why.trim_end_matches('.')));
-        let problem = critical(
+            .map(|(address, reason)| format!(" {address}: {}.", reason.trim_end_matches('.')));
+        let problem = critical_problem(
             "no_cluster",
             format!(
                 "This node's data directory is empty, and it waits for its cluster.{}",
-                waits.collect::<String>()
+                reasons.collect::<String>()
             ),
             "Start the nodes on the join list. A new cluster needs all of them, and an existing one a majority of its voters.",
             None,
@@ -249,24 +260,27 @@ impl Condition {
     }
 }
 
-/// The problem of a node that cannot reach a majority, with the reason for each peer that does not vote.
-fn no_majority(status: &QuorumStatus) -> Problem {
+/// The health problem of a node that cannot reach a majority of the metadata quorum, with the reason for each node that does not vote.
+fn no_majority_problem(status: &QuorumStatus) -> Problem {
     let mut summary =
         "This node cannot reach a majority of the cluster, and takes no records.".to_owned();
     for PeerStatus { node, address, reach, .. } in &status.peers {
-        let who = format!(" Node {node} at {}", address.as_deref().unwrap_or("an unknown address"));
+        let peer_name =
+            format!(" Node {node} at {}", address.as_deref().unwrap_or("an unknown address"));
         summary += &match reach {
             Reach::Answers => continue,
             Reach::CatchesUp => {
-                format!("{who} does not vote, because its data directory is empty, old or a copy.")
-            }
-            Reach::Refuses(reason) => format!("{who} refuses it: {reason}."),
-            Reach::RunsOldRelease => {
                 format!(
-                    "{who} runs release 1.0.0 or older: stop it, and start it with this release."
+                    "{peer_name} does not vote, because its data directory is empty, old or a copy."
                 )
             }
-            Reach::Silent => format!("{who} does not answer."),
+            Reach::Refuses(reason) => format!("{peer_name} refuses it: {reason}."),
+            Reach::RunsOldRelease => {
+                format!(
+                    "{peer_name} runs release 1.0.0 or older: stop it, and start it with this release."
+                )
+            }
+            Reach::Silent => format!("{peer_name} does not answer."),
         };
     }
 
@@ -284,13 +298,13 @@ fn no_majority(status: &QuorumStatus) -> Problem {
                --join and the new addresses of all, which loses nothing. With TLS, check that no certificate is revoked, \
                and that all nodes trust the same CA. Only if the other nodes are gone for good, recover the cluster, \
                which may lose records that only they had.";
-    critical("no_majority", summary, fix, Some("walser cluster recover"))
+    critical_problem("no_majority", summary, fix, Some("walser cluster recover"))
 }
 
-/// The problem of a node that was not stopped for the upgrade from 1.0.0.
-fn old_release(peer: &PeerStatus) -> Option<Problem> {
+/// A warning if `peer` still runs release 1.0.0 or older, which had to be stopped for the upgrade.
+fn old_release_problem(peer: &PeerStatus) -> Option<Problem> {
     (peer.reach == Reach::RunsOldRelease).then(|| {
-        warning(
+        warning_problem(
             "old_release",
             format!(
                 "Node {} runs release 1.0.0 or older, so it takes no part in this cluster.",
@@ -303,87 +317,97 @@ fn old_release(peer: &PeerStatus) -> Option<Problem> {
 
 /// The partitions without a leader, counted by what they wait for.
 #[derive(Default)]
-struct Leaderless {
+struct LeaderlessPartitions {
     waiting_count: usize,
     /// The nodes that they wait for.
-    awaited: BTreeSet<NodeId>,
+    awaited_nodes: BTreeSet<NodeId>,
     /// The number of partitions for which no node of the cluster is known to have all records.
-    unsafe_count: usize,
+    unrecoverable_count: usize,
 }
 
-impl Leaderless {
+impl LeaderlessPartitions {
     /// Counts the partitions without a leader: those that wait for nodes to return, and those that have no replica with all committed
     /// records left. Also collects the absent nodes that they wait for.
-    fn of(image: &Image) -> Leaderless {
-        let mut found = Leaderless::default();
-        for partition in
-            image.topics().flat_map(|topic| &topic.partitions).filter(|it| it.leader.is_none())
+    fn from_image(image: &Image) -> LeaderlessPartitions {
+        let mut leaderless = LeaderlessPartitions::default();
+        for partition in image
+            .topics()
+            .flat_map(|topic| &topic.partitions)
+            .filter(|partition| partition.leader.is_none())
         {
             let is_member = |node: &NodeId| image.broker(*node).is_some();
-            let awaits_all =
+            // The next election compares the logs of all replicas, because none is known to have all committed records.
+            let awaits_all_replicas =
                 partition.safety.awaits_longest && partition.complete().next().is_none();
-            let awaits_others =
+            // After a crash, the only replica with all committed records has to be compared with a second one.
+            let awaits_second_replica =
                 image.lacks_second_replica(partition) && partition.complete().count() == 1;
-            let awaited: Vec<NodeId> = if awaits_all || awaits_others {
+            let candidates: Vec<NodeId> = if awaits_all_replicas || awaits_second_replica {
                 partition.replicas.iter().copied().filter(is_member).collect()
             } else {
                 partition.complete().filter(is_member).collect()
             };
 
-            if awaited.is_empty() && !awaits_all {
-                found.unsafe_count += 1;
+            if candidates.is_empty() && !awaits_all_replicas {
+                leaderless.unrecoverable_count += 1;
             } else {
-                found.waiting_count += 1;
-                found.awaited.extend(awaited.into_iter().filter(|node| !image.is_alive(*node)));
+                leaderless.waiting_count += 1;
+                leaderless
+                    .awaited_nodes
+                    .extend(candidates.into_iter().filter(|node| !image.is_alive(*node)));
             }
         }
-        found
+        leaderless
     }
 }
 
-/// The problems of partitions that have no leader, or only one replica with all acknowledged records.
-fn partitions(image: &Image) -> Vec<Problem> {
-    let Leaderless { waiting_count, awaited, unsafe_count } = Leaderless::of(image);
-    let all = image.topics().flat_map(|topic| &topic.partitions);
-    let single = all.filter(|it| it.replicas.len() > 1 && it.complete().count() == 1).count();
+/// The health problems of partitions that have no leader, or only one replica with all acknowledged records.
+fn partition_problems(image: &Image) -> Vec<Problem> {
+    let LeaderlessPartitions { waiting_count, awaited_nodes, unrecoverable_count } =
+        LeaderlessPartitions::from_image(image);
+    let partitions = image.topics().flat_map(|topic| &topic.partitions);
+    let single_copy_count = partitions
+        .filter(|partition| partition.replicas.len() > 1 && partition.complete().count() == 1)
+        .count();
 
-    let recover = Some("walser topic recover");
+    let recover_command = Some("walser topic recover");
     let mut problems = Vec::new();
-    let mut all = image.topics().flat_map(|topic| &topic.partitions);
-    let is_after_crash = all.any(|it| it.leader.is_none() && image.lacks_second_replica(it));
+    let mut partitions = image.topics().flat_map(|topic| &topic.partitions);
+    let is_after_crash = partitions
+        .any(|partition| partition.leader.is_none() && image.lacks_second_replica(partition));
 
     if waiting_count > 0 {
-        let nodes: Vec<String> = awaited.iter().map(|node| format!("node {node}")).collect();
+        let nodes: Vec<String> = awaited_nodes.iter().map(|node| format!("node {node}")).collect();
         let nodes = if nodes.is_empty() { "their replicas".to_owned() } else { nodes.join(" or ") };
-        problems.push(critical(
+        problems.push(critical_problem(
             "offline",
             format!("Partitions without a leader: {waiting_count}, including those of internal topics. They wait for {nodes}."),
             "Start the nodes that have their records. If these are gone for good, recover the partitions, which may lose records.",
-            recover,
+            recover_command,
         ));
     }
 
     if is_after_crash {
-        problems.push(warning(
+        problems.push(warning_problem(
             "crash_wait",
             "After a crash, some partitions wait for a second replica.".to_owned(),
             "Start it. If it is gone for good, run 'walser topic recover', which loses records only if the first replica's disk was rolled back.",
         ));
     }
 
-    if unsafe_count > 0 {
-        problems.push(critical(
+    if unrecoverable_count > 0 {
+        problems.push(critical_problem(
             "no_safe_leader",
-            format!("Partitions without a leader, of which no node is known to have all acknowledged records: {unsafe_count}."),
+            format!("Partitions without a leader, of which no node is known to have all acknowledged records: {unrecoverable_count}."),
             "Bring back the disk or the newest backup that has them, if there is one. Then recover the partitions.",
-            recover,
+            recover_command,
         ));
     }
 
-    if single > 0 {
-        problems.push(warning(
+    if single_copy_count > 0 {
+        problems.push(warning_problem(
             "single_copy",
-            format!("Replicated partitions of which only one node is known to have all acknowledged records: {single}."),
+            format!("Replicated partitions of which only one node is known to have all acknowledged records: {single_copy_count}."),
             "Start the nodes that are down, and let them catch up before you stop another node or replace a disk.",
         ));
     }
@@ -392,12 +416,13 @@ fn partitions(image: &Image) -> Vec<Problem> {
 
 /// A warning for each live node with a full or failed disk.
 ///
-/// `own_node` is set if this node has such a disk. In a cluster of one node, the metadata does not record that.
-fn ailing(image: &Image, own_node: Option<NodeId>) -> impl Iterator<Item = Problem> {
-    let is_ailing = move |node| !image.ailing(node).is_empty() || own_node == Some(node);
-    let nodes = image.brokers().filter(move |it| !it.fenced && is_ailing(it.id));
+/// `local_node` is set if this node has such a disk. In a cluster of one node, the metadata does not record that.
+fn disk_problems(image: &Image, local_node: Option<NodeId>) -> impl Iterator<Item = Problem> {
+    let has_unhealthy_disk = move |node| !image.ailing(node).is_empty() || local_node == Some(node);
+    let nodes =
+        image.brokers().filter(move |broker| !broker.fenced && has_unhealthy_disk(broker.id));
     nodes.map(|node| {
-        warning(
+        warning_problem(
             "ailing",
             format!("A disk of node {} is full or has failed. Partitions without enough other replicas take no records.", node.id),
             "Delete topics or records, add a node, or replace the disk.",
@@ -405,20 +430,21 @@ fn ailing(image: &Image, own_node: Option<NodeId>) -> impl Iterator<Item = Probl
     })
 }
 
-/// A warning for each node whose clock is far off. `is_disputed` says that no majority agrees on the time.
-fn clocks(status: &QuorumStatus, is_disputed: bool) -> impl Iterator<Item = Problem> {
+/// A warning for each node whose clock is far off. Its text depends on whether a majority of the nodes agrees on the time.
+fn clock_problems(status: &QuorumStatus, quorum: &Quorum) -> impl Iterator<Item = Problem> {
+    let is_disputed = quorum.disputes_time();
     status.clocks_far_off.iter().map(move |(node, ahead_ms)| {
         let seconds = ahead_ms.unsigned_abs().saturating_add(500) / 1_000;
 let side = if *ahead_ms > 0 { "ahead of" } else { "behind" };
         if is_disputed {
-            return warning(
+            return warning_problem(
                 "clock",
                 format!("The clock of node {node} is {seconds} s {side} that of another node, and no majority says which is right."),
                 "Check the clocks of all machines, and start the nodes that are down.",
             );
         }
 
-        warning(
+        warning_problem(
             "clock",
             format!("The clock of node {node} is {seconds} s {side} the cluster's time. The node uses the cluster's time instead."),
             "Set the clock of that machine, and keep it right with NTP.",
@@ -426,14 +452,14 @@ let side = if *ahead_ms > 0 { "ahead of" } else { "behind" };
     })
 }
 
-/// A warning for each cluster-wide setting that some nodes were started with a different value of.
-fn settings(image: &Image) -> impl Iterator<Item = Problem> {
+/// A warning for each setting that must be equal on all nodes, and that some nodes were started with a different value of.
+fn setting_problems(image: &Image) -> impl Iterator<Item = Problem> {
     image.differing_settings().into_iter().map(|(key, nodes)| {
         let nodes: Vec<String> = nodes.iter().map(|node| format!("node {node}")).collect();
         // MQTT values other than numbers may name topics, so they are not shown.
-        let is_plain = |it: &&str| !key.starts_with("mqtt.") || it.parse::<i64>().is_ok();
-        let value = image.shared_setting(key).filter(is_plain).map(|it| format!(" '{it}'"));
-        warning(
+        let is_safe_to_show = |value: &&str| !key.starts_with("mqtt.") || value.parse::<i64>().is_ok();
+        let value = image.shared_setting(key).filter(is_safe_to_show).map(|value| format!(" '{value}'"));
+        warning_problem(
             "settings",
             format!(
                 "The setting {key} of {} differs from the cluster's value{}, which all nodes use.",
@@ -444,11 +470,11 @@ fn settings(image: &Image) -> impl Iterator<Item = Problem> {
     })
 }
 
-/// A warning while a person has paused the balancer.
-fn paused_balancer(image: &Image) -> Option<Problem> {
+/// A warning while an operator has paused the balancer.
+fn paused_balancer_problem(image: &Image) -> Option<Problem> {
     image.balancing().is_paused.then(|| Problem {
         command: Some("walser cluster rebalance --resume".to_owned()),
-        ..warning(
+        ..warning_problem(
             "balancer_paused",
             "The balancer is paused, so it rebuilds no replicas of a dead node, and moves none off a full disk.".to_owned(),
             "Resume it when your work is done.",
@@ -457,9 +483,9 @@ fn paused_balancer(image: &Image) -> Option<Problem> {
 }
 
 /// A warning while the cluster's version is below that of this node.
-fn not_upgraded(image: &Image) -> Option<Problem> {
+fn unfinished_upgrade_problem(image: &Image) -> Option<Problem> {
     (image.level() < Level::NEWEST).then(|| {
-        warning(
+        warning_problem(
             "not_upgraded",
             "A node runs an older release or has not answered, so the cluster refuses changes that it could not read.".to_owned(),
             "Upgrade all nodes, and remove those that are gone.",

@@ -13,30 +13,31 @@ use replicas::Replicas;
 use tokio::sync::Semaphore;
 
 /// The replicas that are read at a time.
-const AT_ONCE: usize = 4;
+const CONCURRENT_CHECKS_MAX: usize = 4;
 
 /// The pause after a check that failed. The node repairs its replica meanwhile.
-const RETRY_AFTER: Duration = Duration::from_secs(2);
+const RETRY_BACKOFF: Duration = Duration::from_secs(2);
 
 /// A topic, a partition and a node.
-type Replica = (TopicId, i32, NodeId);
+type ReplicaId = (TopicId, i32, NodeId);
 
 /// The integrity checks that the controller's node has started. A new controller starts them again.
 pub(crate) struct IntegrityChecks {
     replicas: Arc<Replicas>,
     permits: Arc<Semaphore>,
-    tasks: JoinSet<(Replica, bool)>,
-    running: BTreeSet<Replica>,
-    /// The replicas that have passed, and whether the balancer's current planning pass has asked for them.
-    intact: BTreeMap<Replica, bool>,
+    tasks: JoinSet<(ReplicaId, bool)>,
+    running: BTreeSet<ReplicaId>,
+    /// The replicas that have passed, and whether the balancer's current planning pass has needed them.
+    intact: BTreeMap<ReplicaId, bool>,
 }
 
 impl IntegrityChecks {
+    /// Creates the balancer's list of checks that read a replica to find damage, with none started.
     pub fn new(replicas: Arc<Replicas>) -> IntegrityChecks {
         let tasks = JoinSet::supervised(&replicas.node.env.supervisor);
         IntegrityChecks {
             replicas,
-            permits: Arc::new(Semaphore::new(AT_ONCE)),
+            permits: Arc::new(Semaphore::new(CONCURRENT_CHECKS_MAX)),
             tasks,
             running: Default::default(),
             intact: Default::default(),
@@ -47,20 +48,21 @@ impl IntegrityChecks {
         !self.running.is_empty()
     }
 
-    /// Takes in the checks that have ended. Returns whether there were any.
+    /// Records the results of the replica checks that have finished. Returns whether there were any.
+    #[deprecated = "RN:pub:3176316:has_news:collect_finished"]
     pub fn has_news(&mut self) -> bool {
-        let before = self.running.len();
+        let running_before = self.running.len();
         while let Some(Ok((replica, is_intact))) = self.tasks.try_join_next() {
             self.running.remove(&replica);
             if is_intact {
                 self.intact.insert(replica, false);
             }
         }
-        self.running.len() < before
+        self.running.len() < running_before
     }
 
-    /// Whether one of the partition's replicas on the nodes `staying` has passed its check. If not, starts to check one that is in
-    /// sync.
+    /// Whether one of the partition's replicas on the nodes `staying` has been read completely without damage, so that another replica may be removed. If not, starts to check one that is in sync in the background.
+    #[deprecated = "RN:pub:5610187:has_intact:has_verified_replica"]
     pub fn has_intact(&mut self, topic: TopicId, partition: i32, staying: &[NodeId]) -> bool {
         for node in staying {
             if let Some(is_needed) = self.intact.get_mut(&(topic, partition, *node)) {
@@ -70,22 +72,26 @@ impl IntegrityChecks {
         }
 
         let image = self.replicas.node.image();
-        let isr = image.topic_by_id(topic).and_then(|it| it.partition(partition)).map(|it| &it.isr);
-        let is_fit = |node: &&NodeId| {
+        let isr = image
+            .topic_by_id(topic)
+            .and_then(|topic_image| topic_image.partition(partition))
+            .map(|partition_image| &partition_image.isr);
+        let is_candidate = |node: &&NodeId| {
             isr.is_some_and(|isr| isr.contains(node)) && !image.is_damaged(**node, topic, partition)
         };
 
-        if let Some(&node) = staying.iter().find(is_fit)
-            && self.running.insert((topic, partition, node))
-        {
+        let Some(&node) = staying.iter().find(is_candidate) else { return false };
+        let is_new_check = self.running.insert((topic, partition, node));
+        if is_new_check {
             let replicas = self.replicas.clone();
             let permits = self.permits.clone();
             self.tasks.spawn(async move {
                 let permit = permits.acquire().await;
                 let is_intact = replicas.is_intact(node, topic, partition).await;
                 drop(permit);
+                // Delay the next check, while the node repairs its replica.
                 if !is_intact {
-                    env::clock::sleep(RETRY_AFTER).await;
+                    env::clock::sleep(RETRY_BACKOFF).await;
                 }
                 ((topic, partition, node), is_intact)
             });
@@ -93,7 +99,7 @@ impl IntegrityChecks {
         false
     }
 
-    /// Drops the results that the balancer's planning pass has not asked for, because they would be stale by the time they are needed.
+    /// Drops the results that the balancer's planning pass has not used, because they would be stale by the time they are needed.
     pub fn forget_unused(&mut self) {
         self.intact.retain(|_, is_needed| std::mem::take(is_needed));
     }

@@ -1,0 +1,125 @@
+//! Names the nodes that are slow or hung, with the cause and what the cluster does about it.
+
+use metadata::{Image, Latencies, NodeId, Symptom};
+
+use super::{HUNG_DISK_ADVICE, Problem, warning_problem};
+use crate::cluster::Cluster;
+
+/// Opening a log after a crash also counts as a read, and can take some seconds.
+const HUNG_READ_MIN: std::time::Duration = std::time::Duration::from_secs(30);
+
+impl Cluster {
+    pub(super) fn slow_node_problems(&self, image: &Image) -> Vec<Problem> {
+        image.brokers().filter_map(|broker| self.slowness_problem(image, broker.id)).collect()
+    }
+
+    /// The health problem of this node if it is slow or has a hung disk.
+    #[must_use]
+    #[deprecated = "RN:pub:4361252:own_slowness:local_slowness_problem"]
+    pub fn own_slowness(&self) -> Option<Problem> {
+        self.slowness_problem(&self.node.image(), self.node.id)
+    }
+
+    /// Warnings about what is slow at this node although its own latencies are good: a link to one other node, or a single read from a disk that hangs.
+    pub(super) fn slow_link_and_read_problems(&self) -> Vec<Problem> {
+        let node = self.node.id;
+        let limit = relaxed_limits(self.node.config().slow_nodes.limits).round_trip;
+        let image = self.node.image();
+        let is_slow = |node| self.slowness_problem(&image, node).is_some();
+
+        let mut problems = Vec::new();
+        for (peer, round_trip) in self.node.quorum.round_trips() {
+            // A limit of zero switches the check off. A slow node has a warning of its own.
+            if !limit.is_zero() && round_trip >= limit && !is_slow(node) && !is_slow(peer) {
+                let ms = round_trip.as_millis();
+                let summary = format!(
+                    "A round trip from node {node} to node {peer} takes {ms} ms. Writes to their partitions wait for that link."
+                );
+                problems.push(warning_problem(
+                    "slow_link",
+                    summary,
+                    advice_for(Symptom::SlowNetwork),
+                ));
+            }
+        }
+
+        let oldest_read = self.replicas.cold_reads.longest_under_way();
+        if oldest_read >= HUNG_READ_MIN {
+            let seconds = oldest_read.as_secs();
+            let summary = format!("A read on node {node} has waited for its disk for {seconds} s.");
+            problems.push(warning_problem("hung_read", summary, HUNG_DISK_ADVICE));
+        }
+        problems
+    }
+
+    /// The health problem of `node` if its disk, process or network is slower than the limits. Also if it has recovered but is still demoted, which keeps it from leading partitions.
+    fn slowness_problem(&self, image: &Image, node: NodeId) -> Option<Problem> {
+        let latencies = self.node.quorum.latencies_of(node).unwrap_or_default();
+        let limits = self.node.config().slow_nodes.limits;
+        let limits = if image.demotion(node).is_some() { limits } else { relaxed_limits(limits) };
+        let Some(symptom) = latencies.symptoms(limits).next() else {
+            let earlier_symptom = image.demotion(node)?;
+            let summary = format!("Node {node} is demoted, because it had {earlier_symptom}.");
+            return Some(warning_problem(
+                "slow_node",
+                summary,
+                "It returns by itself when it has been well for a while.",
+            ));
+        };
+
+        let is_hung = symptom == Symptom::HungDisk;
+        let is_left_out = !image.is_alive(node)
+            || (node == self.node.id && self.node.quorum.is_cut_off_by_hung_disk());
+        let effect = match image.demotion(node) {
+            _ if is_left_out => "It serves no clients.",
+            Some(_) => "It is demoted, so it leads and is in sync only where it is needed.",
+            None => "Writes to its partitions wait for it.",
+        };
+        let summary = format!(
+            "Node {node} has {symptom}: {}. {effect}",
+            describe_latency(symptom, latencies)
+        );
+        let problem = warning_problem(
+            if is_hung { "hung_disk" } else { "slow_node" },
+            summary,
+            advice_for(symptom),
+        );
+        // Another node's hung disk stops being critical once the cluster has left that node out.
+        Some(Problem { is_critical: is_hung && (!is_left_out || node == self.node.id), ..problem })
+    }
+}
+
+/// Raises the latency limits for a node that the controller has not demoted as slow. Without a comparison to other nodes, a machine that is merely busy must not cause a warning.
+fn relaxed_limits(limits: Latencies) -> Latencies {
+    Latencies {
+        stall: limits.stall,
+        sync: 2 * limits.sync,
+        timer: 5 * limits.timer,
+        round_trip: 5 * limits.round_trip,
+    }
+}
+
+/// Describes the measured latency that shows a symptom of a slow node.
+fn describe_latency(symptom: Symptom, latencies: Latencies) -> String {
+    let time = latencies.of(symptom);
+    match symptom {
+        Symptom::HungDisk => format!("it has not answered for {:.1} s", time.as_secs_f64()),
+        Symptom::SlowDisk => format!("a sync takes {} ms", time.as_millis()),
+        Symptom::StarvedProcess => format!("its timers are {} ms late", time.as_millis()),
+        Symptom::SlowNetwork => format!("a round trip takes {} ms", time.as_millis()),
+    }
+}
+
+/// What an operator should do about a symptom of a slow node.
+fn advice_for(symptom: Symptom) -> &'static str {
+    match symptom {
+        Symptom::HungDisk => HUNG_DISK_ADVICE,
+        Symptom::SlowDisk => {
+            "Check the disk and its IOPS limit. If this time is normal, raise slow.node.sync.ms."
+        }
+        Symptom::StarvedProcess => "Check its CPU limit, its load and whether it swaps.",
+        Symptom::SlowNetwork => {
+            "Check its links. If this time is normal, raise slow.node.delay.ms."
+        }
+    }
+}
