@@ -11,25 +11,28 @@ use broker::{Image, NodeId};
 use crate::survey::Survey;
 
 /// How far the charts go back.
-const SPAN: Duration = Duration::from_secs(3600);
+const HISTORY_DURATION: Duration = Duration::from_secs(3600);
 
 /// The shortest time between two points.
-const STEP: Duration = Duration::from_secs(9);
+const POINT_INTERVAL_MIN: Duration = Duration::from_secs(9);
 
 /// The lag values of all groups together, 4 MB. With many groups, the points are further apart.
-const VALUES_MAX: u32 = 500_000;
+const LAG_VALUES_MAX: u32 = 500_000;
 
-const ELECTIONS_MAX: usize = 200;
+const LEADER_CHANGES_MAX: usize = 200;
 
 /// Pairs of a time in milliseconds and a value, oldest first.
+#[deprecated = "RN:pub:1308447:Series:TimeSeries"]
 pub type Series = Vec<(i64, f64)>;
 
 /// A change of a leader, as this node saw it.
 #[derive(Clone, Debug)]
+#[deprecated = "RN:pub:5575636:Election:LeaderChange"]
 pub struct Election {
     /// When this node noticed it.
     pub time_ms: i64,
     /// The topic and partition. `None` stands for the metadata quorum.
+    #[deprecated = "RN:pub:4018019:place:topic_partition"]
     pub place: Option<(Arc<str>, i32)>,
     /// The old leader.
     pub from: Option<NodeId>,
@@ -37,101 +40,122 @@ pub struct Election {
     pub to: Option<NodeId>,
 }
 
+/// The totals of the cluster at one time.
 #[derive(Debug)]
-struct Point {
-    taken: Duration,
+struct HistoryPoint {
+    taken_at: Duration,
     time_ms: i64,
-    written: i64,
+    records_written: i64,
     /// Records per second, bytes and lag.
     totals: [f64; 3],
 }
 
-/// The recent figures and elections that a node retains for charts.
+/// The recent statistics and leader changes that a node retains for charts.
 #[derive(Debug, Default)]
+#[deprecated = "RN:pub:6062002:History:StatsHistory"]
 pub struct History {
-    points: VecDeque<Point>,
+    points: VecDeque<HistoryPoint>,
     /// The last value of each group belongs to the last point. NaN marks an unknown value.
     lags: HashMap<Arc<str>, VecDeque<f64>>,
-    elections: VecDeque<Election>,
+    leader_changes: VecDeque<Election>,
 }
 
 impl History {
-    /// Adds a point, unless the last one is recent.
+    /// Adds a point to the charts from `survey`, a snapshot of the cluster's statistics: the write rate, the size, and the lag of each group. Does nothing if the last point is recent. Drops what is older than an hour.
     pub fn record(&mut self, survey: &Survey) {
-        let groups = u32::try_from(survey.groups.len()).unwrap_or(u32::MAX);
-        let age = |point: &Point| survey.taken.saturating_sub(point.taken);
-        let last = self.points.back();
-        if last.is_some_and(|it| age(it) < STEP.max(SPAN * groups / VALUES_MAX)) {
+        let group_count = u32::try_from(survey.groups.len()).unwrap_or(u32::MAX);
+        let age = |point: &HistoryPoint| survey.taken.saturating_sub(point.taken_at);
+        let last_point = self.points.back();
+        // With many groups, the points are further apart, which bounds the memory.
+        if last_point.is_some_and(|point| {
+            age(point) < POINT_INTERVAL_MIN.max(HISTORY_DURATION * group_count / LAG_VALUES_MAX)
+        }) {
             return;
         }
 
-        let written = survey.total.written;
-        let rate = last.map_or(0.0, |it| (written - it.written) as f64 / age(it).as_secs_f64());
-        let totals = [rate, survey.total.bytes as f64, survey.lag() as f64];
-        self.points.push_back(Point {
-            taken: survey.taken,
+        let records_written = survey.total.records_written;
+        let records_per_second = last_point.map_or(0.0, |point| {
+            (records_written - point.records_written) as f64 / age(point).as_secs_f64()
+        });
+        let totals = [records_per_second, survey.total.bytes as f64, survey.lag() as f64];
+        self.points.push_back(HistoryPoint {
+            taken_at: survey.taken,
             time_ms: survey.time_ms,
-            written,
+            records_written,
             totals,
         });
-        self.points.retain(|point| age(point) <= SPAN);
+        self.points.retain(|point| age(point) <= HISTORY_DURATION);
         for group in &survey.groups {
             self.lags.entry(group.name.clone()).or_default();
         }
 
         self.lags.retain(|name, values| {
             let lag = survey.group(name).map(|group| group.lag as f64);
-            // If a node did not answer, the lag may be incomplete, and the history gets a gap.
+            // If a node did not respond, the lag may be incomplete, and the history gets a gap.
             values.push_back(if survey.missing.is_empty() {
                 lag.unwrap_or(f64::NAN)
             } else {
                 f64::NAN
             });
             values.drain(..values.len().saturating_sub(self.points.len()));
-            // A group may be absent only because its coordinator did not answer.
-            lag.is_some() || (!survey.missing.is_empty() && values.iter().any(|it| !it.is_nan()))
+            // Forget a group that is gone, unless it may be absent only because its coordinator did not respond.
+            lag.is_some()
+                || (!survey.missing.is_empty() && values.iter().any(|value| !value.is_nan()))
         });
     }
 
-    /// Records per second, bytes and lag of the whole cluster.
+    /// The time series of the whole cluster: records per second, bytes and lag, in this order.
     #[must_use]
     pub fn totals(&self) -> [Series; 3] {
-        std::array::from_fn(|at| self.points.iter().map(|it| (it.time_ms, it.totals[at])).collect())
+        std::array::from_fn(|index| {
+            self.points.iter().map(|point| (point.time_ms, point.totals[index])).collect()
+        })
     }
 
-    /// The lag of a group.
+    /// The time series of a group's lag, without the times at which it was unknown.
     #[must_use]
     pub fn lag(&self, group: &str) -> Series {
         let Some(values) = self.lags.get(group) else { return Series::new() };
-        let times = self.points.iter().skip(self.points.len() - values.len()).map(|it| it.time_ms);
+        let times =
+            self.points.iter().skip(self.points.len() - values.len()).map(|point| point.time_ms);
         times.zip(values.iter().copied()).filter(|(_, lag)| !lag.is_nan()).collect()
     }
 
-    /// Records an election for each partition whose leader differs between two images, and for the quorum's leader.
+    /// Records each change of a partition's leader, and of the controller, between two versions of the metadata. Only the newest `LEADER_CHANGES_MAX` are retained.
+    #[deprecated = "RN:pub:3580417:compare:record_leader_changes"]
     pub fn compare(&mut self, old: &Image, new: &Image, time_ms: i64) {
-        let mut note = |place, from, to| {
-            self.elections.truncate(ELECTIONS_MAX - 1);
-            self.elections.push_front(Election { time_ms, place, from, to });
+        let mut record_change = |topic_partition, from, to| {
+            self.leader_changes.truncate(LEADER_CHANGES_MAX - 1);
+            self.leader_changes.push_front(Election { time_ms, place: topic_partition, from, to });
         };
         for topic in new.topics() {
-            let Some(before) = old.topic_by_id(topic.id).filter(|it| !Arc::ptr_eq(it, topic))
+            // Two versions of the metadata share the `Arc` of a topic that has not changed.
+            let Some(old_topic) =
+                old.topic_by_id(topic.id).filter(|old_topic| !Arc::ptr_eq(old_topic, topic))
             else {
                 continue;
             };
-            for (number, (was, is)) in (0..).zip(before.partitions.iter().zip(&topic.partitions)) {
-                if was.leader != is.leader {
-                    note(Some((topic.name.clone(), number)), was.leader, is.leader);
+            for (partition_index, (old_partition, new_partition)) in
+                (0..).zip(old_topic.partitions.iter().zip(&topic.partitions))
+            {
+                if old_partition.leader != new_partition.leader {
+                    record_change(
+                        Some((topic.name.clone(), partition_index)),
+                        old_partition.leader,
+                        new_partition.leader,
+                    );
                 }
             }
         }
         if old.controller() != new.controller() {
-            note(None, old.controller(), new.controller());
+            record_change(None, old.controller(), new.controller());
         }
     }
 
     /// The last changes of leaders, newest first.
+    #[deprecated = "RN:pub:5012574:elections:leader_changes"]
     pub fn elections(&self) -> impl Iterator<Item = &Election> {
-        self.elections.iter()
+        self.leader_changes.iter()
     }
 }
 

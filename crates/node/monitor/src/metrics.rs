@@ -16,25 +16,29 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, text};
 use prometheus_client::registry::Registry;
 
-use self::all::all;
+use self::all::all_metrics;
 
 pub use self::all::names;
 pub use self::generated::{alert_rules, dashboard};
 pub use self::row::{Metric, Samples, Scrape, View, counter, gauge};
 
 impl Collector for Scrape {
+    /// Writes the samples of every metric that belongs to this scrape's view, which selects how detailed the series are and which names they have.
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let table = match self.view {
+        let metrics = match self.view {
             View::Exporter => exporter::METRICS.iter().collect(),
-            _ => all(&self.more),
+            _ => all_metrics(&self.protocol_metrics),
         };
-        for metric in table.into_iter().filter(|metric| metric.view <= self.view) {
-            let name = if self.view == View::Strimzi { metric.strimzi } else { Some(metric.name) };
+        // Each view includes the metrics of the smaller ones.
+        for metric in metrics.into_iter().filter(|metric| metric.min_view <= self.view) {
+            // The view for Strimzi's dashboards has only the metrics that have a name there.
+            let name =
+                if self.view == View::Strimzi { metric.strimzi_name } else { Some(metric.name) };
             let Some(name) = name else { continue };
             let encoder = encoder.encode_descriptor(name, metric.help, None, metric.kind)?;
-            let mut samples = Samples { encoder, kind: metric.kind, outcome: Ok(()) };
-            (metric.read)(self, &mut samples);
-            samples.outcome?;
+            let mut samples = Samples { encoder, kind: metric.kind, result: Ok(()) };
+            (metric.read_samples)(self, &mut samples);
+            samples.result?;
         }
         Ok(())
     }

@@ -11,7 +11,7 @@ use broker::{Broker, Drivers, Image, LogDir, Node, TopicId};
 use env::clock::{Deadline, timeout};
 use serde::{Deserialize, Serialize};
 
-/// Asks a node for its report. The response is `None` if the process is ending.
+/// Requests a node's report. The response is `None` if the process is ending.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct GetReport;
 link::request!(GetReport, "monitor.report", Read, Background => Option<EncodedReport>);
@@ -28,23 +28,25 @@ impl EncodedReport {
     }
 }
 
-/// A coordinator that lacks replicas answers late. The report goes on without that group's offsets.
-const GROUP_WAIT: Duration = Duration::from_millis(500);
+/// A coordinator that lacks replicas responds late. The report goes on without that group's offsets.
+const GROUP_OFFSETS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How long a report waits for the offsets of all groups together.
-const GROUPS_WAIT: Duration = Duration::from_secs(3);
+const ALL_GROUPS_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The figures of one node.
+/// The statistics of one node.
 #[derive(Debug, Default, Serialize, Deserialize)]
+#[deprecated = "RN:pub:8031126:Report:NodeReport"]
 pub struct Report {
     pub(crate) topics: Vec<(TopicId, Vec<(i32, Extent)>)>,
     pub(crate) groups: Vec<Group>,
-    pub(crate) lacks_groups: bool,
+    pub(crate) has_incomplete_groups: bool,
     pub(crate) disks: Vec<Disk>,
 }
 
 /// The offsets and the size of a partition at its leader.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[deprecated = "RN:pub:5189530:Extent:PartitionOffsets"]
 pub struct Extent {
     /// The log start offset.
     pub start: i64,
@@ -52,12 +54,14 @@ pub struct Extent {
     pub end: i64,
     /// The size of the segments.
     pub bytes: u64,
-    /// Whether some offsets may be no messages.
+    /// Whether some offsets may be no messages, but transaction markers, or aborted or delayed records.
+    #[deprecated = "RN:pub:9147574:has_bookkeeping:may_have_non_message_offsets"]
     pub has_bookkeeping: bool,
 }
 
 /// A group of any kind.
 #[derive(Debug, Serialize, Deserialize)]
+#[deprecated = "RN:pub:6378281:Group:GroupStats"]
 pub struct Group {
     /// Its id.
     pub name: Arc<str>,
@@ -80,27 +84,29 @@ pub struct Group {
 
 /// The position of a group in a partition.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[deprecated = "RN:pub:884570:Position:GroupPosition"]
 pub struct Position {
     /// The partition.
     pub partition: i32,
     /// The committed offset, or the start of a queue.
     pub offset: i64,
-    /// The number of messages that are left, if the leader has answered.
+    /// The number of messages that are left, if the leader has responded.
     pub lag: Option<i64>,
 }
 
 /// A log directory.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[deprecated = "RN:pub:7636837:Disk:DiskStats"]
 pub struct Disk {
     /// Its path.
     pub path: String,
     /// The size of its file system.
     pub total_bytes: Option<u64>,
-    /// The room that is left there.
+    /// The free space there.
     pub free_bytes: Option<u64>,
     /// The size of its segments.
     pub used_bytes: u64,
-    /// Whether it refuses records for lack of room.
+    /// Whether it rejects records for lack of space.
     pub is_full: bool,
     /// Why it has failed.
     pub error: Option<String>,
@@ -115,39 +121,46 @@ impl Extent {
 }
 
 impl Report {
-    /// Collects the figures of this node. `None` if the process is ending.
+    /// Collects the statistics of this node: its disks, the partitions that it leads and the groups that it coordinates. `None` if the process is ending.
     #[env::boxed]
+    #[deprecated = "RN:pub:6572040:of:collect"]
     pub async fn of(broker: &Arc<Broker>) -> Option<Report> {
-        let walking = broker.clone();
-        let mut report = env::blocking(move || partitions(&walking)).await.ok()?;
-        (report.groups, report.lacks_groups) =
+        let broker_handle = broker.clone();
+        let mut report =
+            env::blocking(move || collect_storage_report(&broker_handle)).await.ok()?;
+        (report.groups, report.has_incomplete_groups) =
             groups(broker.member(), broker.drivers(), false).await;
         Some(report)
     }
 
-    /// The response to [`GetReport`].
+    /// Handles [`GetReport`]: collects this node's report, and encodes it.
+    #[deprecated = "RN:pub:459504:encoded:collect_encoded"]
     pub async fn encoded(broker: Arc<Broker>) -> Option<EncodedReport> {
         let report = Report::of(&broker).await?;
         Some(EncodedReport(postcard::to_stdvec(&report).ok()?.into()))
     }
 }
 
-/// A report with this node's disks and the partitions that it leads, and without groups.
-fn partitions(broker: &Broker) -> Report {
-    let online = broker.log_dirs().online();
-    let mut report =
-        Report { disks: online.iter().map(|it| disk(&it.dir)).collect(), ..Report::default() };
+/// Collects the space of this node's log directories, and the offsets and sizes of the partitions that it leads. The report has no groups yet.
+fn collect_storage_report(broker: &Broker) -> Report {
+    let online_dirs = broker.log_dirs().online();
+    let mut report = Report {
+        disks: online_dirs.iter().map(|storage| disk_stats(&storage.dir)).collect(),
+        ..Report::default()
+    };
     for topic in broker.topics() {
-        let mut led = Vec::new();
+        let mut leader_partitions = Vec::new();
         for replica in topic.partitions() {
             let bytes = replica.known_size_bytes();
-            if let Some(at) = online.iter().position(|it| Arc::ptr_eq(it, replica.storage())) {
-                report.disks[at].used_bytes += bytes;
+            if let Some(dir_index) =
+                online_dirs.iter().position(|storage| Arc::ptr_eq(storage, replica.storage()))
+            {
+                report.disks[dir_index].used_bytes += bytes;
             }
             if replica.is_leader() {
                 let start = replica.log_start().0;
                 let end = replica.high_watermark().0;
-                led.push((
+                leader_partitions.push((
                     replica.id().index,
                     Extent {
                         start,
@@ -158,8 +171,8 @@ fn partitions(broker: &Broker) -> Report {
                 ));
             }
         }
-        if !led.is_empty() {
-            report.topics.push((topic.id, led));
+        if !leader_partitions.is_empty() {
+            report.topics.push((topic.id, leader_partitions));
         }
     }
 
@@ -171,33 +184,38 @@ fn partitions(broker: &Broker) -> Report {
     report
 }
 
-fn disk(dir: &LogDir) -> Disk {
+/// The space and the state of a log directory. `used_bytes` starts at 0, and the caller adds its replicas.
+fn disk_stats(dir: &LogDir) -> Disk {
     let space = dir.space().ok();
     Disk {
         path: dir.path().display().to_string(),
-        total_bytes: space.as_ref().map(|it| it.total),
-        free_bytes: space.map(|it| it.available),
+        total_bytes: space.as_ref().map(|space| space.total),
+        free_bytes: space.map(|space| space.available),
         used_bytes: 0,
         is_full: dir.is_full(),
         error: dir.fenced().map(ToString::to_string),
     }
 }
 
-/// The groups that this node coordinates, and whether some groups or their offsets are missing. Only share groups have their lag filled
-/// in; the survey computes the others. `has_interests` adds what the members subscribe to.
+/// Collects the groups that this node coordinates, with their positions. Also returns whether some groups or their offsets are missing because a coordinator was too slow or has failed. Only share groups have their lag filled in; that of the others needs the leaders' offsets. `has_interests` adds what the members subscribe to.
 #[env::boxed]
+#[deprecated = "RN:pub:7585449:groups:collect_groups"]
 pub async fn groups(node: &Node, drivers: &Drivers, has_interests: bool) -> (Vec<Group>, bool) {
     let image = node.image();
-    let until = Deadline::after(GROUPS_WAIT);
+    let deadline = Deadline::after(ALL_GROUPS_TIMEOUT);
     let filter = ListFilter { has_interests, ..ListFilter::default() };
-    let (listed, failure) = drivers.groups.list_available(&filter, Some(GROUPS_WAIT / 2)).await;
-    let mut lacks_some = failure.is_some();
+    let (listed_groups, list_error) =
+        drivers.groups.list_available(&filter, Some(ALL_GROUPS_TIMEOUT / 2)).await;
+    let mut is_incomplete = list_error.is_some();
 
     let mut groups = Vec::new();
-    for group in listed {
-        let wait = if until.has_passed() { Duration::ZERO } else { GROUP_WAIT };
-        let topics = timeout(wait, positions(drivers, &image, &group)).await.flatten();
-        lacks_some |= topics.is_none();
+    for group in listed_groups {
+        // After the deadline, a group gets its offsets only if they are ready at once.
+        let offsets_timeout =
+            if deadline.has_passed() { Duration::ZERO } else { GROUP_OFFSETS_TIMEOUT };
+        let topics =
+            timeout(offsets_timeout, group_positions(drivers, &image, &group)).await.flatten();
+        is_incomplete |= topics.is_none();
         groups.push(Group {
             name: group.group_id,
             kind: group.group_type.to_ascii_lowercase(),
@@ -214,20 +232,25 @@ pub async fn groups(node: &Node, drivers: &Drivers, has_interests: bool) -> (Vec
             lag: 0,
             interests: group.interests,
         });
+        // Yields now and then, so that many groups do not starve the other tasks.
         tokio::task::consume_budget().await;
     }
-    (groups, lacks_some)
+    (groups, is_incomplete)
 }
 
-type Positions = Vec<(Arc<str>, Vec<Position>)>;
+type PositionsByTopic = Vec<(Arc<str>, Vec<Position>)>;
 
-/// A group's committed offsets by topic, or the start offsets of its queues for a share group. `None` if its coordinator fails.
-async fn positions(drivers: &Drivers, image: &Image, group: &ListedGroup) -> Option<Positions> {
+/// A group's committed offsets by topic, or for a share group the start offsets of its partitions. `None` if its coordinator fails.
+async fn group_positions(
+    drivers: &Drivers,
+    image: &Image,
+    group: &ListedGroup,
+) -> Option<PositionsByTopic> {
     if group.group_type.eq_ignore_ascii_case("share") {
-        return Box::pin(queue_positions(drivers, image, &group.group_id)).await;
+        return Box::pin(share_group_positions(drivers, image, &group.group_id)).await;
     }
 
-    let all = FetchOffsets {
+    let request = FetchOffsets {
         group_id: group.group_id.to_string(),
         topics: None,
         require_stable: false,
@@ -235,30 +258,35 @@ async fn positions(drivers: &Drivers, image: &Image, group: &ListedGroup) -> Opt
     };
 
     let GroupReply::FetchOffsets(Ok(topics)) =
-        drivers.groups.request(GroupRequest::FetchOffsets(all)).await
+        drivers.groups.request(GroupRequest::FetchOffsets(request)).await
     else {
         return None;
     };
 
     let topics = topics.iter().map(|topic| {
-        let positions = topic.partitions.iter().filter_map(|it| {
+        let positions = topic.partitions.iter().filter_map(|partition| {
             Some(Position {
-                partition: it.partition,
-                offset: it.offset.as_ref()?.offset.0,
+                partition: partition.partition,
+                offset: partition.offset.as_ref()?.offset.0,
                 lag: None,
             })
         });
-        (topic.topic.as_str().into(), positions.filter(|it| it.offset >= 0).collect())
+        (topic.topic.as_str().into(), positions.filter(|position| position.offset >= 0).collect())
     });
     Some(topics.collect())
 }
 
-/// The start offset and the lag of each queue of a share group, by topic.
-async fn queue_positions(drivers: &Drivers, image: &Image, group: &str) -> Option<Positions> {
+/// The start offset and the lag of a share group in each of its partitions, by topic. Leaves out deleted topics, and partitions without a start offset. `None` if its coordinator fails.
+async fn share_group_positions(
+    drivers: &Drivers,
+    image: &Image,
+    group: &str,
+) -> Option<PositionsByTopic> {
     let queues = drivers.queues.describe_queues(group, None).await.ok()?;
-    let topics = queues.chunk_by(|a, b| a.0.id.topic == b.0.id.topic).filter_map(|queues| {
-        let topic =
-            image.topic_by_id(TopicId(uuid::Uuid::from_bytes(queues.first()?.0.id.topic)))?;
+    let by_topic = queues.chunk_by(|(left, _), (right, _)| left.id.topic == right.id.topic);
+    let topics = by_topic.filter_map(|queues| {
+        let (first_queue, _) = queues.first()?;
+        let topic = image.topic_by_id(TopicId(uuid::Uuid::from_bytes(first_queue.id.topic)))?;
         let positions = queues.iter().filter_map(|(queue, lag)| {
             Some(Position { partition: queue.id.partition, offset: queue.start?.0, lag: *lag })
         });

@@ -11,49 +11,55 @@ use env::timings::{Stopwatch, Timings, Totals};
 use parking_lot::Mutex;
 use wire::{ApiKey, ErrorCode};
 
-const SHARDS: usize = 8;
+const SHARD_COUNT: usize = 8;
 
 /// More than the largest API key.
-const APIS: usize = 128;
+const API_SLOTS: usize = 128;
 
-static TIMINGS: [[Timings; APIS]; SHARDS] = [const { [const { Timings::new() }; APIS] }; SHARDS];
-static THREADS: AtomicUsize = AtomicUsize::new(0);
-pub(crate) static ERRORS: Mutex<BTreeMap<(ApiKey, &str), u64>> = Mutex::new(BTreeMap::new());
-pub(crate) static HTTP: Mutex<BTreeMap<u16, u64>> = Mutex::new(BTreeMap::new());
+static TIMINGS: [[Timings; API_SLOTS]; SHARD_COUNT] =
+    [const { [const { Timings::new() }; API_SLOTS] }; SHARD_COUNT];
+static NEXT_SHARD: AtomicUsize = AtomicUsize::new(0);
+pub(crate) static KAFKA_ERROR_COUNTS: Mutex<BTreeMap<(ApiKey, &str), u64>> =
+    Mutex::new(BTreeMap::new());
+pub(crate) static HTTP_STATUS_COUNTS: Mutex<BTreeMap<u16, u64>> = Mutex::new(BTreeMap::new());
 
 /// The number of open Kafka connections.
+#[deprecated = "RN:pub:3400621:CONNECTIONS:KAFKA_CONNECTIONS"]
 pub static CONNECTIONS: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
-    static SHARD: &'static [Timings; APIS] = &TIMINGS[THREADS.fetch_add(1, Relaxed) % SHARDS];
+    static SHARD: &'static [Timings; API_SLOTS] = &TIMINGS[NEXT_SHARD.fetch_add(1, Relaxed) % SHARD_COUNT];
 }
 
-/// Counts a Kafka request. If it is timed, the caller keeps the stopwatch until the answer is ready.
+/// Counts a Kafka request. If it is timed, the caller keeps the stopwatch until the response is ready.
 #[inline]
 #[must_use]
+#[deprecated = "RN:pub:945077:begin:count_request"]
 pub fn begin(api: ApiKey) -> Option<Stopwatch<'static>> {
-    SHARD.with(|shard| *shard).get(index(api))?.begin()
+    SHARD.with(|shard| *shard).get(api_slot(api))?.begin()
 }
 
-/// Counts an answer that has an error.
+/// Counts a Kafka response that has an error.
 #[cold]
 pub fn count_error(api: ApiKey, code: i16) {
-    *ERRORS.lock().entry((api, ErrorCode::from_wire(code).name())).or_default() += 1;
+    *KAFKA_ERROR_COUNTS.lock().entry((api, ErrorCode::from_wire(code).name())).or_default() += 1;
 }
 
 /// Counts an HTTP response.
+#[deprecated = "RN:pub:6810624:count_http:count_http_response"]
 pub fn count_http(status: u16) {
-    *HTTP.lock().entry(status).or_default() += 1;
+    *HTTP_STATUS_COUNTS.lock().entry(status).or_default() += 1;
 }
 
-/// The figures of each API that was used.
-pub(crate) fn totals() -> impl Iterator<Item = (ApiKey, Totals)> {
-    let of =
-        |&api: &ApiKey| (api, Totals::of(TIMINGS.iter().filter_map(|shard| shard.get(index(api)))));
-    ApiKey::ALL.iter().map(of).filter(|(_, totals)| totals.count > 0)
+/// The request count and durations of each Kafka API that was used.
+pub(crate) fn totals_by_api() -> impl Iterator<Item = (ApiKey, Totals)> {
+    let totals_of = |&api: &ApiKey| {
+        (api, Totals::of(TIMINGS.iter().filter_map(|shard| shard.get(api_slot(api)))))
+    };
+    ApiKey::ALL.iter().map(totals_of).filter(|(_, totals)| totals.count > 0)
 }
 
 #[inline]
-fn index(api: ApiKey) -> usize {
+fn api_slot(api: ApiKey) -> usize {
     api.number().cast_unsigned().into()
 }

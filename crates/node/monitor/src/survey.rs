@@ -1,4 +1,4 @@
-//! The figures of the whole cluster at one time, joined from the reports of its nodes. A survey never changes.
+//! The statistics of the whole cluster at one time, joined from the reports of its nodes. A survey never changes.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
@@ -15,10 +15,11 @@ use crate::report::{Disk, Extent, Group, Report};
 /// The shortest time over which a rate is computed. A shorter one would make the rates erratic.
 const RATE_WINDOW_MIN: Duration = Duration::from_secs(2);
 
-/// The figures of a cluster.
+/// A snapshot of the statistics of a cluster.
 #[derive(Debug, Default)]
 pub struct Survey {
     /// When the reports were requested, on the monotonic clock.
+    #[deprecated = "RN:pub:6550:taken:taken_at"]
     pub taken: Duration,
     /// When it was complete, on the wall clock.
     pub time_ms: i64,
@@ -28,21 +29,25 @@ pub struct Survey {
     pub groups: Vec<Group>,
     /// All nodes.
     pub nodes: BTreeMap<NodeId, NodeFigures>,
-    /// Live nodes whose figures are missing or incomplete.
+    /// Live nodes whose statistics are missing or incomplete.
+    #[deprecated = "RN:pub:3786633:missing:missing_nodes"]
     pub missing: Vec<i32>,
     /// The states of all partitions.
+    #[deprecated = "RN:pub:1449197:counts:partition_counts"]
     pub counts: ReplicaCounts,
     /// The sum over all topics that are not internal. It lists no partitions.
     pub total: TopicFigures,
     /// The number of replicas and committed offsets, which tells what a survey costs.
+    #[deprecated = "RN:pub:7012496:size:item_count"]
     pub size: usize,
     topics: HashMap<TopicId, TopicFigures>,
     /// When the rates were last computed.
-    rated: Duration,
+    rates_computed_at: Duration,
 }
 
-/// The figures of a topic, without its followers.
+/// The statistics of a topic, without its followers.
 #[derive(Debug, Default)]
+#[deprecated = "RN:pub:5279785:TopicFigures:TopicStats"]
 pub struct TopicFigures {
     /// The number of offsets between start and end.
     pub records: i64,
@@ -51,26 +56,31 @@ pub struct TopicFigures {
     /// How fast the end offsets grow.
     pub records_per_second: f64,
     /// In a dead-letter topic, the records that are neither redriven nor discarded.
+    #[deprecated = "RN:pub:3295918:open_letters:open_dead_letters"]
     pub open_letters: Option<i64>,
     /// How much the end offsets have grown since the first survey.
-    pub(crate) written: i64,
-    written_when_rated: i64,
+    pub(crate) records_written: i64,
+    /// `records_written` when the rate was last computed.
+    records_written_at_last_rate: i64,
     partitions: Vec<Option<Extent>>,
 }
 
-/// The figures of a node.
+/// The statistics of a node.
 #[derive(Debug, Default)]
+#[deprecated = "RN:pub:5944580:NodeFigures:NodeStats"]
 pub struct NodeFigures {
     /// The states of the partitions that it leads.
+    #[deprecated = "RN:pub:5240722:led:leader_partitions"]
     pub led: ReplicaCounts,
     /// The number of its replicas.
     pub replicas: usize,
-    /// Its log directories, if it has answered.
+    /// Its log directories, if it has responded.
     pub disks: Vec<Disk>,
 }
 
 /// Partitions, counted by their state.
 #[derive(Clone, Copy, Debug, Default)]
+#[deprecated = "RN:pub:6241272:ReplicaCounts:PartitionCounts"]
 pub struct ReplicaCounts {
     /// All of them.
     pub partitions: usize,
@@ -87,13 +97,14 @@ pub struct ReplicaCounts {
 }
 
 impl ReplicaCounts {
-    fn add(&mut self, partition: &PartitionImage, factor: usize, min_in_sync: usize) {
+    /// Counts one partition, under each state that it is in. One without a leader counts only as offline.
+    fn add(&mut self, partition: &PartitionImage, replication_factor: usize, min_in_sync: usize) {
         self.partitions += 1;
         if partition.leader.is_none() {
             self.offline += 1;
             return;
         }
-        self.under_replicated += usize::from(partition.isr.len() < factor);
+        self.under_replicated += usize::from(partition.isr.len() < replication_factor);
         self.under_min_in_sync += usize::from(partition.isr.len() < min_in_sync);
         self.at_min_in_sync += usize::from(partition.isr.len() == min_in_sync);
         self.not_preferred += usize::from(partition.leader.as_ref() != partition.replicas.first());
@@ -101,65 +112,76 @@ impl ReplicaCounts {
 }
 
 impl TopicFigures {
-    /// What the leader has reported about a partition.
+    /// The offsets and the size that the leader has reported for a partition.
     #[must_use]
+    #[deprecated = "RN:pub:5015246:extent:partition_offsets"]
     pub fn extent(&self, partition: i32) -> Option<Extent> {
         *self.partitions.get(usize::try_from(partition).ok()?)?
     }
 
-    /// Adds the growth since the last survey. The rate stays as it was if there is no `window`.
-    fn continue_from(&mut self, before: &TopicFigures, growth: i64, window: Option<Duration>) {
-        self.written = before.written + growth;
-        (self.records_per_second, self.written_when_rated) = match window {
+    /// Continues a topic's count of written records from the `previous` statistics, adding `growth` of its end offsets. Recomputes the write rate over `window`. Without a window, which means that too little time has passed, the rate stays as it was.
+    fn update_write_rate(
+        &mut self,
+        previous: &TopicFigures,
+        growth: i64,
+        window: Option<Duration>,
+    ) {
+        self.records_written = previous.records_written + growth;
+        (self.records_per_second, self.records_written_at_last_rate) = match window {
             Some(window) => (
-                (self.written - before.written_when_rated) as f64 / window.as_secs_f64(),
-                self.written,
+                (self.records_written - previous.records_written_at_last_rate) as f64
+                    / window.as_secs_f64(),
+                self.records_written,
             ),
-            None => (before.records_per_second, before.written_when_rated),
+            None => (previous.records_per_second, previous.records_written_at_last_rate),
         };
     }
 }
 
 impl Survey {
-    /// Joins the reports of the live nodes, which were requested at `taken`.
+    /// Builds a snapshot of the cluster's statistics from the reports of the live nodes, which were requested at `taken_at`. A report is `None` if its node has not responded. The write rates are computed against the `previous` snapshot.
     #[must_use]
+    #[deprecated = "RN:pub:3487167:join:from_reports"]
     pub fn join(
         broker: &Broker,
-        taken: Duration,
+        taken_at: Duration,
         reports: Vec<(NodeId, Option<Report>)>,
-        before: &Survey,
+        previous: &Survey,
     ) -> Survey {
         let image = broker.image();
         let time_ms = broker.env().clock.wall_ms();
         let nodes = image.brokers().map(|node| (node.id, NodeFigures::default())).collect();
         let mut survey =
-            Survey { taken, time_ms, image: image.clone(), nodes, ..Survey::default() };
+            Survey { taken: taken_at, time_ms, image: image.clone(), nodes, ..Survey::default() };
 
         for (node, report) in reports {
-            if report.as_ref().is_none_or(|it| it.lacks_groups) {
+            if report.as_ref().is_none_or(|report| report.has_incomplete_groups) {
                 survey.missing.push(node.0);
             }
             survey.add_report(node, report.unwrap_or_default());
         }
 
-        image.topics().for_each(|topic| survey.count_replicas(broker, topic));
-        survey.add_up(before);
+        image.topics().for_each(|topic| survey.count_partitions(broker, topic));
+        survey.compute_totals(previous);
         survey.compute_lags();
         survey
     }
 
-    /// Lowers the lags in partitions where some offsets are no messages. It asks their leaders.
+    /// Corrects the groups' lags, which so far are differences of offsets, in partitions where some offsets are no messages, such as transaction markers. Requests the number of messages from their leaders.
     pub async fn count_lags_in_messages(&mut self, replicas: &Arc<broker::Replicas>) {
-        let mut cursors = Vec::new();
+        let mut consumer_positions = Vec::new();
         let mut lags = Vec::new();
         for (topic, positions) in self.groups.iter_mut().flat_map(|group| &mut group.topics) {
-            let Some(topic) = self.image.topic(topic).map(|it| it.id) else { continue };
+            let Some(topic) = self.image.topic(topic).map(|topic_image| topic_image.id) else {
+                continue;
+            };
             for position in positions {
-                let extent = self.topics.get(&topic).and_then(|it| it.extent(position.partition));
+                let offsets =
+                    self.topics.get(&topic).and_then(|stats| stats.extent(position.partition));
                 if let Some(lag @ 1..) = &mut position.lag
-                    && extent.is_some_and(|it| it.has_bookkeeping)
+                    && offsets.is_some_and(|offsets| offsets.has_bookkeeping)
                 {
-                    cursors.push(Cursor {
+                    consumer_positions.push(Cursor {
                         topic,
                         partition: position.partition,
                         offset: Offset(position.offset),
@@ -169,8 +191,8 @@ impl Survey {
             }
         }
 
-        for (lag, count) in lags.into_iter().zip(replicas.lags(&cursors).await) {
-            // A share group has finished some of the later messages, and the log may have grown.
+        for (lag, count) in lags.into_iter().zip(replicas.lags(&consumer_positions).await) {
+            // The count can only lower a lag: a share group has finished some of the later messages, and the log may have grown.
             *lag = count.map_or(*lag, |count| count.messages.min(*lag));
         }
         for group in &mut self.groups {
@@ -178,43 +200,48 @@ impl Survey {
                 .topics
                 .iter()
                 .flat_map(|(_, positions)| positions)
-                .filter_map(|it| it.lag)
+                .filter_map(|position| position.lag)
                 .sum();
         }
     }
 
-    /// Marks a topic as a dead-letter topic, so that [`Survey::count_open_letters`] includes it.
+    /// Marks a topic as a dead-letter topic, so that [`Survey::count_open_dead_letters`] includes it.
+    #[deprecated = "RN:pub:6749503:mark_letters:mark_dead_letter_topic"]
     pub fn mark_letters(&mut self, id: TopicId) {
         self.topics.entry(id).or_default().open_letters = Some(0);
     }
 
-    /// Counts the dead letters that are neither redriven nor discarded, in all dead-letter topics. `open` counts them for the offsets
-    /// of one partition.
-    pub fn count_open_letters(&mut self, open: impl Fn(TopicId, i32, Range<i64>) -> i64) {
-        for (id, figures) in
-            self.topics.iter_mut().filter(|(_, figures)| figures.open_letters.is_some())
+    /// Counts the dead letters that are neither redriven nor discarded, for each dead-letter topic and in total. `count_open` counts them among the offsets of one partition.
+    #[deprecated = "RN:pub:6053070:count_open_letters:count_open_dead_letters"]
+    pub fn count_open_letters(&mut self, count_open: impl Fn(TopicId, i32, Range<i64>) -> i64) {
+        for (id, stats) in self.topics.iter_mut().filter(|(_, stats)| stats.open_letters.is_some())
         {
-            let held =
-                (0..).zip(&figures.partitions).filter_map(|(number, it)| Some((number, (*it)?)));
-            let count = held.map(|(number, it)| open(*id, number, it.start..it.end)).sum();
-            figures.open_letters = Some(count);
+            let partitions = (0..)
+                .zip(&stats.partitions)
+                .filter_map(|(partition_index, offsets)| Some((partition_index, (*offsets)?)));
+            let count = partitions
+                .map(|(partition_index, offsets)| {
+                    count_open(*id, partition_index, offsets.start..offsets.end)
+                })
+                .sum();
+            stats.open_letters = Some(count);
             *self.total.open_letters.get_or_insert(0) += count;
         }
     }
 
-    /// The figures of a topic. They are zero if the topic is newer than the survey.
+    /// The statistics of a topic. They are zero if the topic is newer than this snapshot.
     #[must_use]
     pub fn topic(&self, id: TopicId) -> &TopicFigures {
-        static NONE: TopicFigures = TopicFigures {
+        static EMPTY: TopicFigures = TopicFigures {
             records: 0,
             bytes: 0,
             records_per_second: 0.0,
             open_letters: None,
-            written: 0,
-            written_when_rated: 0,
+            records_written: 0,
+            records_written_at_last_rate: 0,
             partitions: Vec::new(),
         };
-        self.topics.get(&id).unwrap_or(&NONE)
+        self.topics.get(&id).unwrap_or(&EMPTY)
     }
 
     /// A group by its name.
@@ -229,86 +256,99 @@ impl Survey {
         self.groups.iter().map(|group| group.lag).sum()
     }
 
-    /// Merges one node's disks, groups and partition offsets into the survey.
+    /// Merges one node's disks, groups and partition offsets into the cluster's statistics.
     fn add_report(&mut self, node: NodeId, report: Report) {
         self.nodes.entry(node).or_default().disks = report.disks;
         self.groups.extend(report.groups);
-        for (id, led) in report.topics {
+        for (id, leader_partitions) in report.topics {
             let Some(topic) = self.image.topic_by_id(id) else { continue };
-            let extents = &mut self.topics.entry(id).or_default().partitions;
-            extents.resize(topic.partitions.len(), None);
-            for (number, extent) in led {
+            let partitions = &mut self.topics.entry(id).or_default().partitions;
+            partitions.resize(topic.partitions.len(), None);
+            for (partition_index, offsets) in leader_partitions {
                 // During an election, two nodes may report a partition. The report with the higher end offset wins.
-                let known = usize::try_from(number).ok().and_then(|at| extents.get_mut(at));
-                if let Some(known) =
-                    known.filter(|known| known.is_none_or(|it| it.end < extent.end))
+                let slot = usize::try_from(partition_index)
+                    .ok()
+                    .and_then(|index| partitions.get_mut(index));
+                if let Some(slot) =
+                    slot.filter(|slot| slot.is_none_or(|reported| reported.end < offsets.end))
                 {
-                    *known = Some(extent);
+                    *slot = Some(offsets);
                 }
             }
         }
     }
 
-    /// Adds a topic's partitions to the counts by state, for the cluster and for each node.
-    fn count_replicas(&mut self, broker: &Broker, topic: &TopicImage) {
-        let config = broker.topic(TopicRef::Id(topic.id)).ok().map(|it| it.config());
-        if config.as_ref().is_some_and(|it| it.dead_letter_enabled) {
+    /// Adds a topic's partitions to the counts by state, such as offline or under-replicated, for the cluster and for each node. Also marks a dead-letter topic, so that its open dead letters are counted.
+    fn count_partitions(&mut self, broker: &Broker, topic: &TopicImage) {
+        let config =
+            broker.topic(TopicRef::Id(topic.id)).ok().map(|local_topic| local_topic.config());
+        if config.as_ref().is_some_and(|config| config.dead_letter_enabled) {
             self.topics.entry(topic.id).or_default().open_letters = Some(0);
         }
-        for (number, partition) in (0..).zip(&topic.partitions) {
-            let factor = topic.factor(number);
-            let min_in_sync = config.as_ref().map_or(1, |it| it.min_in_sync(factor));
-            self.counts.add(partition, factor, min_in_sync);
+        for (partition_index, partition) in (0..).zip(&topic.partitions) {
+            let replication_factor = topic.factor(partition_index);
+            let min_in_sync =
+                config.as_ref().map_or(1, |config| config.min_in_sync(replication_factor));
+            self.counts.add(partition, replication_factor, min_in_sync);
             self.size += partition.replicas.len();
             for &node in partition.replicas.iter() {
-                let figures = self.nodes.entry(node).or_default();
-                figures.replicas += 1;
+                let node_stats = self.nodes.entry(node).or_default();
+                node_stats.replicas += 1;
                 if partition.leader == Some(node) {
-                    figures.led.add(partition, factor, min_in_sync);
+                    node_stats.led.add(partition, replication_factor, min_in_sync);
                 }
             }
         }
     }
 
-    /// Sums up records and bytes for each topic and for the cluster, and computes the write rates since the survey `before`.
-    fn add_up(&mut self, before: &Survey) {
-        let window =
-            Some(self.taken.saturating_sub(before.rated)).filter(|it| *it >= RATE_WINDOW_MIN);
-        self.rated = if window.is_some() { self.taken } else { before.rated };
+    /// Sums up records and bytes for each topic and for the cluster, whose total leaves out internal topics. Computes the write rates from the growth of the end offsets since the `previous` snapshot.
+    fn compute_totals(&mut self, previous: &Survey) {
+        let window = Some(self.taken.saturating_sub(previous.rates_computed_at))
+            .filter(|elapsed| *elapsed >= RATE_WINDOW_MIN);
+        self.rates_computed_at =
+            if window.is_some() { self.taken } else { previous.rates_computed_at };
         let mut total_growth = 0;
-        for (id, figures) in &mut self.topics {
-            let earlier = before.topic(*id);
+        for (id, stats) in &mut self.topics {
+            let previous_stats = previous.topic(*id);
             let mut growth = 0;
-            let is_new = before.time_ms > 0 && before.image.topic_by_id(*id).is_none();
-            for (number, extent) in (0..).zip(&figures.partitions) {
-                let Some(extent) = extent else { continue };
-                figures.records += extent.end - extent.start;
-                figures.bytes += extent.bytes;
-                let old_end = earlier.extent(number).map(|it| it.end).or(is_new.then_some(0));
-                growth += old_end.map_or(0, |old| (extent.end - old).max(0));
+            // A topic that was created since the previous snapshot has grown from offset 0. Any other partition without a previous end offset counts as not grown.
+            let is_new_topic = previous.time_ms > 0 && previous.image.topic_by_id(*id).is_none();
+            for (partition_index, offsets) in (0..).zip(&stats.partitions) {
+                let Some(offsets) = offsets else { continue };
+                stats.records += offsets.end - offsets.start;
+                stats.bytes += offsets.bytes;
+                let old_end = previous_stats
+                    .extent(partition_index)
+                    .map(|offsets| offsets.end)
+                    .or(is_new_topic.then_some(0));
+                growth += old_end.map_or(0, |previous_end| (offsets.end - previous_end).max(0));
             }
 
-            figures.continue_from(earlier, growth, window);
+            stats.update_write_rate(previous_stats, growth, window);
             if self.image.topic_by_id(*id).is_some_and(|topic| !topic.internal) {
-                self.total.records += figures.records;
-                self.total.bytes += figures.bytes;
+                self.total.records += stats.records;
+                self.total.bytes += stats.bytes;
                 total_growth += growth;
             }
         }
-        self.total.continue_from(&before.total, total_growth, window);
+        self.total.update_write_rate(&previous.total, total_growth, window);
     }
 
-    /// Sorts the groups by name, removes duplicates, and fills in each lag that its coordinator has not reported.
+    /// Sorts the groups by name, removes duplicates, and fills in each lag that a coordinator has not reported from the partition's high watermark. Sums up the lag of each group.
     fn compute_lags(&mut self) {
         self.groups.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         self.groups.dedup_by(|a, b| a.name == b.name);
         for group in &mut self.groups {
             for (topic, positions) in &mut group.topics {
-                let figures = self.image.topic(topic).and_then(|it| self.topics.get(&it.id));
+                let topic_stats = self
+                    .image
+                    .topic(topic)
+                    .and_then(|topic_image| self.topics.get(&topic_image.id));
                 self.size += positions.len();
                 for position in positions {
-                    let extent = figures.and_then(|it| it.extent(position.partition));
-                    position.lag = position.lag.or(extent.map(|it| it.lag(position.offset)));
+                    let offsets = topic_stats.and_then(|stats| stats.extent(position.partition));
+                    position.lag =
+                        position.lag.or(offsets.map(|offsets| offsets.lag(position.offset)));
                     group.lag += position.lag.unwrap_or(0);
                 }
             }

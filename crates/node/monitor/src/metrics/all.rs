@@ -3,14 +3,21 @@
 use super::row::Metric;
 use super::table;
 
-/// All metrics: the node's own, and `more`, which are those of its protocols.
-pub(super) fn all(more: &[&'static Metric]) -> Vec<&'static Metric> {
-    table::TRAFFIC.iter().chain(more.iter().copied()).chain(table::CLUSTER).collect()
+/// All metrics: the node's own, and those of its protocols.
+pub(super) fn all_metrics(protocol_metrics: &[&'static Metric]) -> Vec<&'static Metric> {
+    table::TRAFFIC_METRICS
+        .iter()
+        .chain(protocol_metrics.iter().copied())
+        .chain(table::CLUSTER_METRICS)
+        .collect()
 }
 
-/// The names of all metrics and alerts, given the rows of the protocols.
+/// The names of all metrics and alerts, including `protocol_metrics`.
 #[must_use]
-pub fn names(more: &[&'static Metric]) -> Vec<&'static str> {
-    let of_row = |it: &'static Metric| [Some(it.name), it.alert.as_ref().map(|it| it.name)];
-    all(more).into_iter().flat_map(of_row).flatten().collect()
+#[deprecated = "RN:pub:3088710:names:metric_and_alert_names"]
+pub fn names(protocol_metrics: &[&'static Metric]) -> Vec<&'static str> {
+    let names_of = |metric: &'static Metric| {
+        [Some(metric.name), metric.alert.as_ref().map(|alert| alert.name)]
+    };
+    all_metrics(protocol_metrics).into_iter().flat_map(names_of).flatten().collect()
 }

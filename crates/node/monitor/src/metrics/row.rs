@@ -13,6 +13,7 @@ use crate::survey::Survey;
 
 /// Which series a scrape has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[deprecated = "RN:pub:2357231:View:ScrapeView"]
 pub enum View {
     /// Totals of the node, and one series for each disk and group.
     Node,
@@ -26,19 +27,19 @@ pub enum View {
     Exporter,
 }
 
-pub(super) type Read = fn(&Scrape, &mut Samples<'_>);
+pub(super) type ReadSamples = fn(&Scrape, &mut Samples<'_>);
 
-/// One row of the table.
+/// The definition of one metric.
 #[derive(Debug)]
 pub struct Metric {
     /// Without the `_total` of a counter.
     pub(super) name: &'static str,
     pub(super) kind: MetricType,
     pub(super) help: &'static str,
-    /// The smallest view that has it.
-    pub(super) view: View,
-    pub(super) read: Read,
-    pub(super) strimzi: Option<&'static str>,
+    /// The smallest view that includes it.
+    pub(super) min_view: View,
+    pub(super) read_samples: ReadSamples,
+    pub(super) strimzi_name: Option<&'static str>,
     /// The title of its dashboard panel, and the labels that tell the panel's lines apart.
     pub(super) panel: Option<(&'static str, &'static str)>,
     pub(super) alert: Option<Alert>,
@@ -49,59 +50,63 @@ pub(super) struct Alert {
     pub(super) name: &'static str,
     pub(super) severity: &'static str,
     /// PromQL, with `$` for the metric.
-    pub(super) when: &'static str,
-    pub(super) lasting: &'static str,
-    pub(super) fix: &'static str,
+    pub(super) expression: &'static str,
+    pub(super) for_duration: &'static str,
+    pub(super) advice: &'static str,
 }
 
-/// A value that can fall.
+/// Defines a gauge, which every view includes. `read_samples` supplies its values during a scrape.
 #[must_use]
-pub const fn gauge(name: &'static str, help: &'static str, read: Read) -> Metric {
+pub const fn gauge(name: &'static str, help: &'static str, read_samples: ReadSamples) -> Metric {
     Metric {
         name,
         kind: MetricType::Gauge,
         help,
-        view: View::Node,
-        read,
-        strimzi: None,
+        min_view: View::Node,
+        read_samples,
+        strimzi_name: None,
         panel: None,
         alert: None,
     }
 }
 
-/// A value that only grows. Its name gets `_total`.
+/// Defines a counter. Its name gets `_total`.
 #[must_use]
-pub const fn counter(name: &'static str, help: &'static str, read: Read) -> Metric {
-    Metric { kind: MetricType::Counter, ..gauge(name, help, read) }
+pub const fn counter(name: &'static str, help: &'static str, read_samples: ReadSamples) -> Metric {
+    Metric { kind: MetricType::Counter, ..gauge(name, help, read_samples) }
 }
 
-pub(super) const fn histogram(name: &'static str, help: &'static str, read: Read) -> Metric {
-    Metric { kind: MetricType::Histogram, ..gauge(name, help, read) }
+pub(super) const fn histogram(
+    name: &'static str,
+    help: &'static str,
+    read_samples: ReadSamples,
+) -> Metric {
+    Metric { kind: MetricType::Histogram, ..gauge(name, help, read_samples) }
 }
 
 impl Metric {
-    pub(super) const fn only(self, view: View) -> Metric {
-        Metric { view, ..self }
+    pub(super) const fn min_view(self, view: View) -> Metric {
+        Metric { min_view: view, ..self }
     }
 
-    pub(super) const fn strimzi(self, name: &'static str) -> Metric {
-        Metric { strimzi: Some(name), ..self }
+    pub(super) const fn strimzi_name(self, name: &'static str) -> Metric {
+        Metric { strimzi_name: Some(name), ..self }
     }
 
-    /// Shows it on the dashboard, with one line for each value of the labels `by`.
+    /// Shows the metric on the dashboard, with one line for each value of the labels `group_by`.
     #[must_use]
-    pub const fn panel(self, title: &'static str, by: &'static str) -> Metric {
-        Metric { panel: Some((title, by)), ..self }
+    pub const fn panel(self, title: &'static str, group_by: &'static str) -> Metric {
+        Metric { panel: Some((title, group_by)), ..self }
     }
 
-    /// Adds an alert rule, and the advice that comes with it.
+    /// Adds a Prometheus alert rule to the metric, with the `advice` for the operator. In the PromQL `expression`, `$` stands for the metric.
     #[must_use]
     pub const fn alert(
         self,
-        [name, severity, when, lasting]: [&'static str; 4],
-        fix: &'static str,
+        [name, severity, expression, for_duration]: [&'static str; 4],
+        advice: &'static str,
     ) -> Metric {
-        Metric { alert: Some(Alert { name, severity, when, lasting, fix }), ..self }
+        Metric { alert: Some(Alert { name, severity, expression, for_duration, advice }), ..self }
     }
 }
 
@@ -109,50 +114,51 @@ impl Metric {
 pub struct Samples<'a> {
     pub(super) encoder: MetricEncoder<'a>,
     pub(super) kind: MetricType,
-    pub(super) outcome: fmt::Result,
+    pub(super) result: fmt::Result,
 }
 
 impl Samples<'_> {
     /// Adds the only sample.
+    #[deprecated = "RN:pub:3184860:one:add_unlabeled"]
     pub fn one(&mut self, value: impl TryInto<u64>) {
         self.add(&[], value);
     }
 
-    /// Adds a sample with labels.
+    /// Adds a sample with labels to a counter or a gauge. A negative value counts as 0.
     pub fn add(&mut self, labels: &[(&str, &str)], value: impl TryInto<u64>) {
         let kind = self.kind;
         let value: u64 = value.try_into().unwrap_or(0);
-        self.write(labels, &|encoder| match kind {
+        self.write_sample(labels, &|encoder| match kind {
             MetricType::Counter => encoder.encode_counter::<NoLabelSet, _, u64>(&value, None),
             _ => encoder.encode_gauge(&value),
         });
     }
 
-    /// Adds a histogram of durations, in seconds.
-    pub(super) fn durations(&mut self, labels: &[(&str, &str)], totals: &Totals) {
+    /// Adds a sample with labels to a histogram of durations, converted from microseconds to seconds.
+    pub(super) fn add_durations(&mut self, labels: &[(&str, &str)], totals: &Totals) {
         let seconds = |us: u64| if us == u64::MAX { f64::INFINITY } else { us as f64 / 1e6 };
         let buckets: Vec<_> = BOUNDS_US.into_iter().map(seconds).zip(totals.buckets).collect();
         let sum = seconds(totals.sum_us);
         let count = totals.buckets.iter().sum();
-        self.write(labels, &|encoder| {
+        self.write_sample(labels, &|encoder| {
             encoder.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)
         });
     }
 
-    /// Writes one sample through `encode`, with sanitized label values. The first error is retained in `outcome`.
-    pub(super) fn write(
+    /// Writes one sample through `encode`, with sanitized label values. The first error is retained in `result`.
+    pub(super) fn write_sample(
         &mut self,
         labels: &[(&str, &str)],
         encode: &dyn Fn(&mut MetricEncoder<'_>) -> fmt::Result,
     ) {
-        let harmless =
+        let sanitized =
             labels.iter().map(|(name, value)| (*name, forms::text::harmless_lines(value)));
-        let labels: Vec<_> = harmless.collect();
-        let written = match labels[..] {
+        let labels: Vec<_> = sanitized.collect();
+        let result = match labels[..] {
             [] => encode(&mut self.encoder),
             _ => self.encoder.encode_family(&labels).and_then(|mut family| encode(&mut family)),
         };
-        self.outcome = self.outcome.and(written);
+        self.result = self.result.and(result);
     }
 }
 
@@ -161,14 +167,14 @@ impl Samples<'_> {
 pub struct Scrape {
     /// This node.
     pub(super) broker: Arc<Broker>,
-    /// Recent figures of the cluster.
+    /// Recent statistics of the cluster.
     pub survey: Arc<Survey>,
     /// Topics and groups that this caller may not describe have no series.
     pub caller: Caller,
     /// Which series are wanted.
     pub view: View,
-    /// What a layer above has collected for its own rows.
+    /// What a layer above has collected for its own metrics.
     pub collected: Option<Box<dyn std::any::Any + Send + Sync>>,
-    /// The rows of the protocols.
-    pub(super) more: Vec<&'static Metric>,
+    /// The metrics of the protocols.
+    pub(super) protocol_metrics: Vec<&'static Metric>,
 }

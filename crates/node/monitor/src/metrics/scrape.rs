@@ -14,38 +14,39 @@ use super::row::{Metric, Samples, Scrape, View};
 use crate::report::{Disk, Extent, Group, Position};
 use crate::survey::{NodeFigures, Survey};
 
-type Counter = fn(&Traffic) -> &AtomicU64;
+type TrafficCounter = fn(&Traffic) -> &AtomicU64;
 
 impl Scrape {
-    /// Creates a scrape for `caller`. `more` are the metrics of the protocols. The broker is not exposed, so a front end can hold a
-    /// scrape.
+    /// Creates one scrape of the metrics for `caller`. `survey` is a recent snapshot of the cluster's statistics, and `view` selects the series. The broker is not exposed, so a front end can hold a scrape.
     #[must_use]
     pub fn new(
         broker: Arc<Broker>,
         survey: Arc<Survey>,
         caller: Caller,
         view: View,
-        more: Vec<&'static Metric>,
+        protocol_metrics: Vec<&'static Metric>,
     ) -> Scrape {
-        Scrape { broker, survey, caller, view, collected: None, more }
+        Scrape { broker, survey, caller, view, collected: None, protocol_metrics }
     }
 
-    /// Calls `look` with each state machine of one kind that this node runs.
-    pub fn look<M: Machine>(&self, look: impl FnMut(&M)) {
-        self.broker.drivers().look(look);
+    /// Calls `visit` with each state machine of one kind that this node runs.
+    #[deprecated = "RN:pub:4639135:look:for_each_machine"]
+    pub fn look<M: Machine>(&self, visit: impl FnMut(&M)) {
+        self.broker.drivers().look(visit);
     }
 
-    /// Adds the counts of waiting records that one kind of reader has lost, by reason.
+    /// Adds a sample for each reason why messages were deleted before one kind of `reader`, such as a share group, had got them.
+    #[deprecated = "RN:pub:6364576:waiting_dropped:add_dropped_counts"]
     pub fn waiting_dropped(&self, out: &mut Samples<'_>, reader: Reader) {
-        // A cluster without queues needs no row of zeros for them.
+        // A cluster without queues needs no series of zeros for them.
         let has_queues = self.broker.image().topic(SHARE_STATE_TOPIC).is_some();
         let is_shown = |&(_, total): &(_, u64)| has_queues || reader == Reader::Timer || total > 0;
-        for (label, total) in self.broker.drivers().drops.totals(reader).filter(is_shown) {
-            out.add(&[("reason", label)], total);
+        for (reason, total) in self.broker.drivers().drops.totals(reader).filter(is_shown) {
+            out.add(&[("reason", reason)], total);
         }
     }
 
-    fn sees(&self, resource: Resource<'_>) -> bool {
+    fn may_describe(&self, resource: Resource<'_>) -> bool {
         self.broker.guard().permits(&self.caller, Action::Describe, resource)
     }
 
@@ -58,128 +59,153 @@ impl Scrape {
         if self.view == View::Exporter { "consumergroup" } else { "group" }
     }
 
-    pub(super) fn node(&self, value: fn(&NodeFigures) -> usize) -> usize {
+    pub(super) fn local_node_stat(&self, value: fn(&NodeFigures) -> usize) -> usize {
         self.survey.nodes.get(&self.broker.node()).map_or(0, value)
     }
 
-    /// Returns `value`, a figure of the whole cluster, on the controller and 0 elsewhere, so that a sum over all nodes counts it once.
-    pub(super) fn as_controller(&self, value: usize) -> usize {
-        let leads = self.broker.member().quorum_status().leader == Some(self.broker.node());
-        if leads && !self.broker.member().is_cut_off() { value } else { 0 }
+    /// Returns `value`, a statistic of the whole cluster, on the controller and 0 elsewhere, so that a sum over all nodes counts it once.
+    pub(super) fn only_on_controller(&self, value: usize) -> usize {
+        let is_controller = self.broker.member().quorum_status().leader == Some(self.broker.node());
+        if is_controller && !self.broker.member().is_cut_off() { value } else { 0 }
     }
 
-    /// Adds a sample for each of this node's disks for which `value` has one.
-    pub(super) fn disks(&self, out: &mut Samples<'_>, value: fn(&Disk) -> Option<u64>) {
-        for disk in self.survey.nodes.get(&self.broker.node()).iter().flat_map(|it| &it.disks) {
-            if let Some(value) = value(disk) {
+    /// Adds a sample for each of this node's disks for which `value_of` has one.
+    pub(super) fn add_per_disk(&self, out: &mut Samples<'_>, value_of: fn(&Disk) -> Option<u64>) {
+        for disk in self.survey.nodes.get(&self.broker.node()).iter().flat_map(|node| &node.disks) {
+            if let Some(value) = value_of(disk) {
                 out.add(&[("dir", &disk.path)], value);
             }
         }
     }
 
-    pub(super) fn backup_age(&self, out: &mut Samples<'_>) {
+    pub(super) fn add_backup_age(&self, out: &mut Samples<'_>) {
         if let Some(time_ms) = self.broker.image().backed_up_ms() {
             out.one(self.broker.member().env.clock.wall_ms().saturating_sub(time_ms) / 1_000);
         }
     }
 
-    /// Adds a sample from the counters of the bucket. A node without a bucket has no sample.
-    pub(super) fn bucket(
+    /// Adds a sample that `value_of` takes from the traffic counters of tiered storage. A node without a bucket has no sample.
+    pub(super) fn add_bucket_stat(
         &self,
         out: &mut Samples<'_>,
-        value: impl Fn(&broker::bucket::Traffic) -> u64,
+        value_of: impl Fn(&broker::bucket::Traffic) -> u64,
     ) {
         if let Some(bucket) = self.broker.replicas().downloads.bucket() {
-            out.one(value(bucket.traffic()));
+            out.one(value_of(bucket.traffic()));
         }
     }
 
-    pub(super) fn traffic(&self, counter: Counter) -> u64 {
-        self.broker.log_dirs().online().iter().map(|it| counter(&it.traffic).load(Relaxed)).sum()
+    pub(super) fn total_traffic(&self, counter: TrafficCounter) -> u64 {
+        self.broker
+            .log_dirs()
+            .online()
+            .iter()
+            .map(|storage| counter(&storage.traffic).load(Relaxed))
+            .sum()
     }
 
     /// Adds the sum of `counter` for each topic that has had traffic, and that the caller may describe.
-    pub(super) fn topic_traffic(&self, out: &mut Samples<'_>, counter: Counter) {
+    pub(super) fn add_topic_traffic(&self, out: &mut Samples<'_>, counter: TrafficCounter) {
         for topic in self.broker.topics() {
-            let sum: u64 =
-                topic.partitions().iter().map(|it| counter(it.traffic()).load(Relaxed)).sum();
-            if sum > 0 && self.sees(Resource::topic(&topic.name)) {
+            let sum: u64 = topic
+                .partitions()
+                .iter()
+                .map(|partition| counter(partition.traffic()).load(Relaxed))
+                .sum();
+            if sum > 0 && self.may_describe(Resource::topic(&topic.name)) {
                 out.add(&[("topic", &topic.name)], sum);
             }
         }
     }
 
-    pub(super) fn topics(&self) -> impl Iterator<Item = &Arc<TopicImage>> {
-        self.survey.image.topics().filter(|topic| self.sees(Resource::topic(&topic.name)))
+    pub(super) fn visible_topics(&self) -> impl Iterator<Item = &Arc<TopicImage>> {
+        self.survey.image.topics().filter(|topic| self.may_describe(Resource::topic(&topic.name)))
     }
 
-    /// The partitions of `topic` that this scrape reports: all for the exporter's view, otherwise those with records that this node
-    /// leads.
-    pub(super) fn led<'a>(
+    /// The partitions of `topic` that this scrape reports, each with its index, its metadata and the offsets that its leader has reported. The view that imitates kafka_exporter has all. The others have those with records that this node leads.
+    pub(super) fn reported_partitions<'a>(
         &'a self,
         topic: &'a TopicImage,
     ) -> impl Iterator<Item = (i32, &'a PartitionImage, Option<Extent>)> {
-        let figures = self.survey.topic(topic.id);
-        let all =
-            (0..).zip(&topic.partitions).map(|(number, it)| (number, it, figures.extent(number)));
-        all.filter(|(_, partition, extent)| {
-            let is_used = self.view == View::Exporter || extent.is_some_and(|it| it.end > 0);
-            is_used && self.reports_for(partition.leader.map(|it| it.0))
+        let topic_stats = self.survey.topic(topic.id);
+        let partitions = (0..).zip(&topic.partitions).map(|(partition_index, partition)| {
+            (partition_index, partition, topic_stats.extent(partition_index))
+        });
+        partitions.filter(|(_, partition, offsets)| {
+            let is_included =
+                self.view == View::Exporter || offsets.is_some_and(|offsets| offsets.end > 0);
+            is_included && self.reports_for(partition.leader.map(|leader| leader.0))
         })
     }
 
-    /// Adds a sample for each reported partition for which `value` has one.
-    pub(super) fn partitions<T: TryInto<u64>>(
+    /// Adds a sample for each partition that this scrape reports, and for which `value_of` has one.
+    pub(super) fn add_per_partition<T: TryInto<u64>>(
         &self,
         out: &mut Samples<'_>,
-        value: fn(&PartitionImage, Option<Extent>) -> Option<T>,
+        value_of: fn(&PartitionImage, Option<Extent>) -> Option<T>,
     ) {
-        for topic in self.topics() {
-            for (number, partition, extent) in self.led(topic) {
-                if let Some(value) = value(partition, extent) {
-                    out.add(&[("topic", &topic.name), ("partition", &number.to_string())], value);
+        for topic in self.visible_topics() {
+            for (partition_index, partition, offsets) in self.reported_partitions(topic) {
+                if let Some(value) = value_of(partition, offsets) {
+                    out.add(
+                        &[("topic", &topic.name), ("partition", &partition_index.to_string())],
+                        value,
+                    );
                 }
             }
         }
     }
 
-    fn coordinated(&self) -> impl Iterator<Item = &Group> {
-        let here = self.survey.groups.iter().filter(|it| self.reports_for(Some(it.coordinator)));
-        here.filter(|group| self.sees(Resource::group(&group.name)))
+    /// The groups that this scrape reports: those that the caller may describe and, except in the exporter's view, this node coordinates.
+    fn reported_groups(&self) -> impl Iterator<Item = &Group> {
+        let groups =
+            self.survey.groups.iter().filter(|group| self.reports_for(Some(group.coordinator)));
+        groups.filter(|group| self.may_describe(Resource::group(&group.name)))
     }
 
-    pub(super) fn groups<T: TryInto<u64>>(&self, out: &mut Samples<'_>, value: fn(&Group) -> T) {
-        self.coordinated()
-            .for_each(|group| out.add(&[(self.group_label(), &group.name)], value(group)));
+    pub(super) fn add_per_group<T: TryInto<u64>>(
+        &self,
+        out: &mut Samples<'_>,
+        value_of: fn(&Group) -> T,
+    ) {
+        self.reported_groups()
+            .for_each(|group| out.add(&[(self.group_label(), &group.name)], value_of(group)));
     }
 
-    /// The labels and the positions of each pair of a reported group and a topic that the caller may describe.
+    /// The labels and the positions of each pair of a reported consumer group and a topic that the caller may describe.
     fn subscriptions(&self) -> impl Iterator<Item = ([(&str, &str); 2], &[Position])> {
-        self.coordinated().flat_map(|group| {
-            let topics = group.topics.iter().filter(|(topic, _)| self.sees(Resource::topic(topic)));
+        self.reported_groups().flat_map(|group| {
+            let topics =
+                group.topics.iter().filter(|(topic, _)| self.may_describe(Resource::topic(topic)));
             topics.map(|(topic, positions)| {
                 ([(self.group_label(), &*group.name), ("topic", &**topic)], &positions[..])
             })
         })
     }
 
-    pub(super) fn group_topics(&self, out: &mut Samples<'_>, value: fn(&Position) -> Option<i64>) {
+    /// Adds a sample for each group and topic: the sum of `value_of` over the group's positions in that topic.
+    pub(super) fn add_per_group_topic(
+        &self,
+        out: &mut Samples<'_>,
+        value_of: fn(&Position) -> Option<i64>,
+    ) {
         for (labels, positions) in self.subscriptions() {
-            out.add(&labels, positions.iter().filter_map(value).fold(0, i64::saturating_add));
+            out.add(&labels, positions.iter().filter_map(value_of).fold(0, i64::saturating_add));
         }
     }
 
-    /// Adds a sample for each group and partition for which `value` has one.
-    pub(super) fn group_partitions(
+    /// Adds a sample for each consumer group and partition for which `value_of` has one.
+    pub(super) fn add_per_group_partition(
         &self,
         out: &mut Samples<'_>,
-        value: fn(&Position) -> Option<i64>,
+        value_of: fn(&Position) -> Option<i64>,
     ) {
         for ([group, topic], positions) in self.subscriptions() {
-            for (number, value) in
-                positions.iter().filter_map(|it| Some((it.partition, value(it)?)))
+            for (partition_index, value) in positions
+                .iter()
+                .filter_map(|position| Some((position.partition, value_of(position)?)))
             {
-                out.add(&[group, topic, ("partition", &number.to_string())], value);
+                out.add(&[group, topic, ("partition", &partition_index.to_string())], value);
             }
         }
     }
