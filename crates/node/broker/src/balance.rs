@@ -89,7 +89,7 @@ pub struct Overview {
 
 /// The load of one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "RN:pub:6941759:NodeView:NodeLoad"]
+#[deprecated = "RN:pub:6941759:NodeView:NodeBalance"]
 pub struct NodeView {
     /// The node.
     pub node: NodeId,

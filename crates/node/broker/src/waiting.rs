@@ -16,7 +16,7 @@ const WAIT_LOG_INTERVAL: Duration = Duration::from_secs(3);
 
 /// A node that is still starting, and already responds to other nodes and operators.
 #[derive(Clone, Debug)]
-#[deprecated = "RN:pub:4550049:WaitingNode:StartingNode"]
+#[deprecated = "RN:pub:4550049:WaitingNode:NodeInStartup"]
 pub struct WaitingNode(pub(crate) Arc<StartingState>);
 
 #[derive(Debug)]

@@ -145,7 +145,7 @@ impl Fetched {
 /// Reads batches of a partition for a consumer, from `offset` up to what `isolation` allows. Leaves out delayed records that still wait.
 ///
 /// With `at_least_one`, returns the first batch even if it is larger than `bytes_max`. With [`Wait::Never`], fails with [`PartitionReadError::NotInMemory`] instead of waiting for the disk or opening the log. It never waits for tiered storage; see [`read_with_download`].
-#[deprecated = "RN:pub:582975:read:read_partition"]
+#[deprecated = "RN:pub:582975:read:read_for_consumer"]
 pub fn read(
     downloads: &Cache,
     partition: &Arc<Partition>,
