@@ -6,29 +6,42 @@ use client::{Admin, ClientError, Cluster, Isolation, OffsetSpec};
 
 use crate::reader::Extent;
 
-pub(crate) struct Epochs {
+/// The leader epochs of a dead-letter topic's partitions, with a cache of where earlier epochs ended.
+pub(crate) struct LeaderEpochs {
     /// The current leader epoch of each partition.
-    current: BTreeMap<i32, i32>,
+    current_epochs: BTreeMap<i32, i32>,
     /// The end offsets of earlier epochs that were looked up, by partition and epoch.
-    ends: BTreeMap<(i32, i32), i64>,
+    end_offsets: BTreeMap<(i32, i32), i64>,
 }
 
-impl Epochs {
-    /// Asks the leaders for their current epochs. So no dead letter in `held` has a later epoch.
+impl LeaderEpochs {
+    /// Asks the leader of each partition in `log_ranges` for its current epoch. No dead letter in those ranges can have a later one.
     #[env::boxed]
-    pub async fn now(cluster: &Cluster, held: &[Extent]) -> Result<Epochs, ClientError> {
-        let wanted = Vec::from_iter(held.iter().map(|it| (it.0.clone(), OffsetSpec::Latest)));
-        let ends = Admin::new(cluster).list_offsets(Isolation::ReadUncommitted, &wanted).await?;
-        let current = ends.iter().filter_map(|it| Some((it.place.partition, it.leader_epoch?.0)));
-        Ok(Epochs { current: current.collect(), ends: BTreeMap::new() })
+    #[deprecated = "RN:pub:2200145:now:fetch"]
+    pub async fn now(
+        cluster: &Cluster,
+        log_ranges: &[Extent],
+    ) -> Result<LeaderEpochs, ClientError> {
+        let requests = Vec::from_iter(
+            log_ranges
+                .iter()
+                .map(|(topic_partition, _)| (topic_partition.clone(), OffsetSpec::Latest)),
+        );
+        let log_ends =
+            Admin::new(cluster).list_offsets(Isolation::ReadUncommitted, &requests).await?;
+        let current_epochs =
+            log_ends.iter().filter_map(|end| Some((end.place.partition, end.leader_epoch?.0)));
+        Ok(LeaderEpochs { current_epochs: current_epochs.collect(), end_offsets: BTreeMap::new() })
     }
 
+    #[deprecated = "RN:pub:9386663:of:current_epoch"]
     pub fn of(&self, partition: i32) -> Option<i32> {
-        self.current.get(&partition).copied()
+        self.current_epochs.get(&partition).copied()
     }
 
-    /// The offset at which a leader epoch ended. `i64::MAX` if the epoch is the current one, or unknown.
+    /// Returns the offset at which a leader epoch of a partition ended, from the cache or else from the leader. Returns `i64::MAX` if `epoch` is the current one, or unknown.
     #[env::boxed]
+    #[deprecated = "RN:pub:9138007:end_of:end_offset_for_epoch"]
     pub async fn end_of(
         &mut self,
         cluster: &Cluster,
@@ -36,18 +49,18 @@ impl Epochs {
         partition: i32,
         epoch: Option<i32>,
     ) -> Result<i64, ClientError> {
-        let Some(epoch) = epoch.filter(|it| Some(*it) < self.of(partition)) else {
+        let Some(epoch) = epoch.filter(|epoch| Some(*epoch) < self.of(partition)) else {
             return Ok(i64::MAX);
         };
-        if let Some(end) = self.ends.get(&(partition, epoch)) {
+        if let Some(end) = self.end_offsets.get(&(partition, epoch)) {
             return Ok(*end);
         }
 
         let end = cluster
             .end_of_epoch(topic, partition, records::LeaderEpoch(epoch))
             .await?
-            .map_or(i64::MAX, |it| it.0);
-        self.ends.insert((partition, epoch), end);
+            .map_or(i64::MAX, |end_offset| end_offset.0);
+        self.end_offsets.insert((partition, epoch), end);
         Ok(end)
     }
 }

@@ -1,8 +1,6 @@
 //! Remembers which dead letters are settled (redriven or discarded), because a log cannot delete single records.
 //!
-//! The ledger is a compacted topic with one partition. A key is `TOPIC_ID PARTITION FIRST END` and names a
-//! range of offsets in a dead-letter topic. The value says what happened to them. A header has the leader epoch of their
-//! partition, because a recovery gives the offsets after the end of that epoch to other letters.
+//! The ledger is a compacted topic with one partition. A key is `TOPIC_ID PARTITION FIRST END` and names a range of offsets in a dead-letter topic. The value says what happened to them. A header has the leader epoch of their partition, because after an unclean recovery, other dead letters reuse the offsets after the end of that epoch.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -13,45 +11,49 @@ use client::{
 };
 use wire::ErrorCode;
 
-use crate::epochs::Epochs;
+use crate::epochs::LeaderEpochs;
 use crate::error::Error;
-use crate::reader::{Extent, Reader, extents};
+use crate::reader::{Extent, RangeReader, list_log_ranges};
 
 /// The name of the topic that records which dead letters were redriven or discarded.
+#[deprecated = "RN:pub:878895:LEDGER:LEDGER_TOPIC"]
 pub const LEDGER: &str = "walser-dlq-settled";
 
-const EPOCH_HEADER: &str = "leader-epoch";
+const LEADER_EPOCH_HEADER: &str = "leader-epoch";
 
-/// Offset ranges that neither overlap nor touch: the exclusive end for each partition and first offset.
+/// A set of offsets in the partitions of one topic, as ranges that neither overlap nor touch. Maps a range's partition and first offset to its exclusive end.
 #[derive(Default)]
-pub(crate) struct Ranges(BTreeMap<(i32, i64), i64>);
+pub(crate) struct OffsetRanges(BTreeMap<(i32, i64), i64>);
 
-impl Ranges {
+impl OffsetRanges {
     /// Adds the offsets `first..end`, and merges them with the ranges that they overlap or touch.
     pub fn add(&mut self, partition: i32, mut first: i64, mut end: i64) {
-        while let Some((from, to)) = self.before(partition, end).filter(|(_, to)| *to >= first) {
-            self.0.remove(&(partition, from));
-            first = first.min(from);
-            end = end.max(to);
+        while let Some((other_first, other_end)) = self.last_range_at_or_before(partition, end)
+            && other_end >= first
+        {
+            self.0.remove(&(partition, other_first));
+            first = first.min(other_first);
+            end = end.max(other_end);
         }
         self.0.insert((partition, first), end);
     }
 
     pub fn contains(&self, partition: i32, offset: i64) -> bool {
-        self.before(partition, offset).is_some_and(|(_, end)| offset < end)
+        self.last_range_at_or_before(partition, offset).is_some_and(|(_, end)| offset < end)
     }
 
-    /// How many of the offsets are in a range.
+    /// Counts how many of `offsets` the set contains for this partition.
+    #[deprecated = "RN:pub:4753046:count:count_contained"]
     pub fn count(&self, partition: i32, offsets: &Range<i64>) -> i64 {
-        let all = self.0.range((partition, i64::MIN)..(partition, offsets.end));
-        all.map(|((_, first), end)| {
+        let ranges = self.0.range((partition, i64::MIN)..(partition, offsets.end));
+        let overlaps = ranges.map(|((_, first), end)| {
             offsets.end.min(*end).saturating_sub(offsets.start.max(*first)).max(0)
-        })
-        .sum()
+        });
+        overlaps.sum()
     }
 
-    /// The last range that begins at or before an offset.
-    fn before(&self, partition: i32, offset: i64) -> Option<(i64, i64)> {
+    /// Returns the first offset and the end of the last range that begins at or before `offset`.
+    fn last_range_at_or_before(&self, partition: i32, offset: i64) -> Option<(i64, i64)> {
         let last = self.0.range((partition, i64::MIN)..=(partition, offset)).next_back();
         last.map(|((_, first), end)| (*first, *end))
     }
@@ -63,43 +65,62 @@ pub(crate) fn parse_range(text: &str) -> Option<(i32, i64, i64)> {
     Some((words.next()?.parse().ok()?, words.next()?.parse().ok()?, words.next()?.parse().ok()?))
 }
 
-/// What the ledger says about one dead-letter topic.
+/// Which dead letters of one topic are settled (redriven or discarded), as read from the compacted ledger topic.
 pub(crate) struct Ledger {
-    /// The beginning of its keys.
-    prefix: String,
-    pub settled: Ranges,
-    epochs: Epochs,
+    /// How the ledger's keys for this dead-letter topic begin: with its id and a space.
+    key_prefix: String,
+    #[deprecated = "RN:pub:9145594:settled:settled_offsets"]
+    pub settled: OffsetRanges,
+    leader_epochs: LeaderEpochs,
     /// The keys of dead letters that retention has deleted, and whether each key is still in the ledger.
-    outdated: BTreeMap<Bytes, bool>,
+    obsolete_keys: BTreeMap<Bytes, bool>,
 }
 
 impl Ledger {
-    /// Reads the ledger's entries about `topic`. `held` has the offsets that the topic's partitions still hold.
+    /// Loads which dead letters of `topic` are settled (redriven or discarded), by reading the whole ledger topic. Each of its records names one range of settled offsets.
+    ///
+    /// `log_ranges` has the log start and end offset of `topic`'s partitions.
     #[env::boxed]
-    pub async fn read(cluster: &Cluster, topic: &Topic, held: &[Extent]) -> Result<Ledger, Error> {
-        let prefix = topic.id.map_or_else(|| topic.name.to_string(), |id| id.to_string()) + " ";
-        let epochs = Epochs::now(cluster, held).await?;
-        let mut ledger =
-            Ledger { prefix, settled: Ranges::default(), epochs, outdated: BTreeMap::new() };
+    #[deprecated = "RN:pub:4945416:read:load"]
+    pub async fn read(
+        cluster: &Cluster,
+        topic: &Topic,
+        log_ranges: &[Extent],
+    ) -> Result<Ledger, Error> {
+        let key_prefix = topic.id.map_or_else(|| topic.name.to_string(), |id| id.to_string()) + " ";
+        let leader_epochs = LeaderEpochs::now(cluster, log_ranges).await?;
+        let mut ledger = Ledger {
+            key_prefix,
+            settled: OffsetRanges::default(),
+            leader_epochs,
+            obsolete_keys: BTreeMap::new(),
+        };
         match cluster.topic(LEDGER).await {
+            // The first redrive or discard creates the ledger topic, so nothing is settled yet.
             Err(ClientError::UnknownTopic { .. }) => return Ok(ledger),
-            found => found?,
+            metadata => metadata?,
         };
 
-        let whole = extents(cluster, &[TopicPartition::new(LEDGER, 0)]).await?;
-        let mut reader = Reader::new(cluster, whole);
+        let ledger_range = list_log_ranges(cluster, &[TopicPartition::new(LEDGER, 0)]).await?;
+        let mut reader = RangeReader::new(cluster, ledger_range);
         while let Some(record) = reader.next().await? {
             let key = record.key.unwrap_or_default();
-            let Some((partition, first, end)) = ledger.parse(&key) else { continue };
-            if held.iter().any(|(place, held)| place.partition == partition && end <= held.start.0)
-            {
-                ledger.outdated.insert(Bytes::copy_from_slice(&key), record.value.is_some());
+            let Some((partition, first, end)) = ledger.parse_key(&key) else { continue };
+            let is_below_log_start = log_ranges.iter().any(|(topic_partition, offsets)| {
+                topic_partition.partition == partition && end <= offsets.start.0
+            });
+            if is_below_log_start {
+                ledger.obsolete_keys.insert(Bytes::copy_from_slice(&key), record.value.is_some());
             } else if record.value.is_some() {
-                let epoch = record.headers.iter().find(|it| it.name == EPOCH_HEADER);
-                let epoch = epoch
-                    .and_then(|it| std::str::from_utf8(it.value.as_deref()?).ok()?.parse().ok());
-                let end =
-                    end.min(ledger.epochs.end_of(cluster, &topic.name, partition, epoch).await?);
+                let epoch_header =
+                    record.headers.iter().find(|header| header.name == LEADER_EPOCH_HEADER);
+                let epoch = epoch_header.and_then(|header| {
+                    std::str::from_utf8(header.value.as_deref()?).ok()?.parse().ok()
+                });
+                // After a log truncation, other dead letters reuse the offsets past the epoch's end.
+                let epoch_end =
+                    ledger.leader_epochs.end_of(cluster, &topic.name, partition, epoch).await?;
+                let end = end.min(epoch_end);
                 if first < end {
                     ledger.settled.add(partition, first, end);
                 }
@@ -108,14 +129,16 @@ impl Ledger {
         Ok(ledger)
     }
 
-    fn parse(&self, key: &[u8]) -> Option<(i32, i64, i64)> {
-        parse_range(std::str::from_utf8(key).ok()?.strip_prefix(&self.prefix)?)
+    /// Returns the partition, first offset and end offset that a key names. `None` if the key is malformed, or for another topic.
+    fn parse_key(&self, key: &[u8]) -> Option<(i32, i64, i64)> {
+        parse_range(std::str::from_utf8(key).ok()?.strip_prefix(&self.key_prefix)?)
     }
 
-    /// Creates the topic unless it exists.
+    /// Creates the ledger topic, which records the dead letters that were redriven or discarded, unless it exists.
     #[env::boxed]
+    #[deprecated = "RN:pub:5375011:create:create_topic"]
     pub async fn create(cluster: &Cluster) -> Result<(), Error> {
-        // Only the first caller needs the permission to create it.
+        // The lookup comes first, so that only the first caller needs the permission to create the topic.
         if cluster.topic(LEDGER).await.is_ok() {
             return Ok(());
         }
@@ -130,29 +153,34 @@ impl Ledger {
         let validate_only = false;
         match Admin::new(cluster).create_topic(&topic, validate_only).await {
             Err(error) if error.code() != Some(ErrorCode::TopicAlreadyExists) => Err(error.into()),
-            // Waits until the node that answers knows the topic.
+            // Waits until the topic is in the metadata of the node that serves this client.
             _ => Ok(cluster.topic_or_create(LEDGER).await.map(drop)?),
         }
     }
 
-    /// Builds the ledger records that mark `letters` as settled with `outcome`, and tombstones for the outdated keys.
-    pub fn entries(&mut self, letters: &Ranges, outcome: &'static str) -> Vec<NewRecord> {
-        let entry = |key: Bytes| NewRecord::new(LEDGER, outcome).with_key(key).to_partition(0);
-        let outdated =
-            std::mem::take(&mut self.outdated).into_iter().filter(|(_, is_there)| *is_there);
-        let removals = outdated.map(|(key, _)| NewRecord { value: None, ..entry(key) });
-        let added = letters.0.iter().map(|((partition, first), end)| {
-            let header = |epoch: i32| RecordHeader {
-                name: EPOCH_HEADER.to_owned(),
+    /// Builds the records for the ledger topic that mark `offsets` as settled, one for each range. `outcome` is "redriven" or "discarded".
+    ///
+    /// Tombstones come first, for the keys of dead letters that retention has deleted.
+    #[deprecated = "RN:pub:7886419:entries:build_records"]
+    pub fn entries(&mut self, offsets: &OffsetRanges, outcome: &'static str) -> Vec<NewRecord> {
+        let ledger_record =
+            |key: Bytes| NewRecord::new(LEDGER, outcome).with_key(key).to_partition(0);
+        let obsolete_keys = std::mem::take(&mut self.obsolete_keys).into_iter();
+        let tombstones = obsolete_keys
+            .filter(|(_, is_in_ledger)| *is_in_ledger)
+            .map(|(key, _)| NewRecord { value: None, ..ledger_record(key) });
+        let additions = offsets.0.iter().map(|((partition, first), end)| {
+            let epoch_header = |epoch: i32| RecordHeader {
+                name: LEADER_EPOCH_HEADER.to_owned(),
                 value: Some(epoch.to_string().into()),
             };
-            let headers = Vec::from_iter(self.epochs.of(*partition).map(header));
+            let headers = Vec::from_iter(self.leader_epochs.of(*partition).map(epoch_header));
             NewRecord {
                 headers,
-                ..entry(format!("{}{partition} {first} {end}", self.prefix).into())
+                ..ledger_record(format!("{}{partition} {first} {end}", self.key_prefix).into())
             }
         });
-        removals.chain(added).collect()
+        tombstones.chain(additions).collect()
     }
 }
 
@@ -166,7 +194,7 @@ mod tests {
             Vec::from_iter((0..6).flat_map(|first| (first + 1..7).map(move |end| first..end)));
         for one in &all {
             for other in &all {
-                let mut ranges = Ranges::default();
+                let mut ranges = OffsetRanges::default();
                 ranges.add(0, 0, 9);
                 ranges.add(1, one.start, one.end);
                 ranges.add(1, other.start, other.end);
@@ -189,7 +217,7 @@ mod tests {
 
     #[test]
     fn ranges_that_touch_become_one() {
-        let mut ranges = Ranges::default();
+        let mut ranges = OffsetRanges::default();
         ranges.add(0, 0, 2);
         ranges.add(0, 4, 6);
         ranges.add(0, 2, 4);

@@ -16,102 +16,132 @@ use records::Offset;
 use crate::error::Error;
 
 /// How long one fetch may wait.
-const WAIT: Duration = Duration::from_millis(200);
+const POLL_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// How long fetches from a partition may return nothing although it has records.
-const STUCK_AFTER: Duration = Duration::from_secs(60);
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A partition and the offsets that it holds.
+/// A partition and a range of its offsets.
+#[deprecated = "RN:pub:8631258:Extent:PartitionRange"]
 pub type Extent = (TopicPartition, Range<Offset>);
 
-/// Asks for the start and end offset of each partition.
-pub(crate) async fn extents(
+/// Requests the log start and end offset of each partition, including uncommitted records. Leaves out a partition for which the broker returns no offset.
+pub(crate) async fn list_log_ranges(
     cluster: &Cluster,
-    places: &[TopicPartition],
+    topic_partitions: &[TopicPartition],
 ) -> Result<Vec<Extent>, Error> {
     let admin = Admin::new(cluster);
-    let list = async |spec| {
-        let wanted: Vec<_> = places.iter().map(|place| (place.clone(), spec)).collect();
-        admin.list_offsets(Isolation::ReadUncommitted, &wanted).await
+    let list_offsets = async |spec| {
+        let requests: Vec<_> = topic_partitions
+            .iter()
+            .map(|topic_partition| (topic_partition.clone(), spec))
+            .collect();
+        admin.list_offsets(Isolation::ReadUncommitted, &requests).await
     };
-    let pairs = list(OffsetSpec::Earliest).await?.into_iter().zip(list(OffsetSpec::Latest).await?);
-    let extents = pairs.filter_map(|(start, end)| Some((start.place, start.offset?..end.offset?)));
-    Ok(extents.collect())
+    let starts = list_offsets(OffsetSpec::Earliest).await?;
+    let ends = list_offsets(OffsetSpec::Latest).await?;
+    let pairs = starts.into_iter().zip(ends);
+    let ranges = pairs.filter_map(|(start, end)| Some((start.place, start.offset?..end.offset?)));
+    Ok(ranges.collect())
 }
 
-pub(crate) struct Reader {
+/// Reads the records of fixed offset ranges, one range after the other.
+pub(crate) struct RangeReader {
     consumer: Consumer,
-    unread: VecDeque<Extent>,
-    fetched: VecDeque<ConsumedRecord>,
+    unfetched_ranges: VecDeque<Extent>,
+    buffered_records: VecDeque<ConsumedRecord>,
 }
 
-impl Reader {
-    pub fn new(cluster: &Cluster, extents: Vec<Extent>) -> Reader {
+impl RangeReader {
+    /// Creates a reader for these offset ranges, which also sees uncommitted records.
+    pub fn new(cluster: &Cluster, ranges: Vec<Extent>) -> RangeReader {
         let options = ConsumerOptions {
             isolation: Isolation::ReadUncommitted,
-            // Originals are looked up one by one.
+            // Small fetches, because the original records of dead letters are looked up one by one.
             partition_max_bytes: 128 << 10,
             ..ConsumerOptions::default()
         };
         let consumer = Consumer::new(cluster, options);
-        Reader { consumer, unread: extents.into(), fetched: VecDeque::new() }
+        RangeReader { consumer, unfetched_ranges: ranges.into(), buffered_records: VecDeque::new() }
     }
 
-    /// Discards what is unread, and reads only `extent` from now on.
-    pub fn seek(&mut self, extent: Extent) {
-        self.unread = [extent].into();
-        self.fetched = VecDeque::new();
+    /// Discards what is unread, and reads only `range` from now on.
+    pub fn seek(&mut self, range: Extent) {
+        self.unfetched_ranges = [range].into();
+        self.buffered_records = VecDeque::new();
     }
 
     /// The record at this partition and offset, if it was fetched but not returned yet.
-    pub fn fetched(&self, place: &TopicPartition, offset: Offset) -> Option<&ConsumedRecord> {
-        let at = self.fetched.binary_search_by_key(&offset, |record| record.offset).ok()?;
-        self.fetched.get(at).filter(|it| it.topic == place.topic && it.partition == place.partition)
+    #[deprecated = "RN:pub:3682775:fetched:buffered_record"]
+    pub fn fetched(
+        &self,
+        topic_partition: &TopicPartition,
+        offset: Offset,
+    ) -> Option<&ConsumedRecord> {
+        let index =
+            self.buffered_records.binary_search_by_key(&offset, |record| record.offset).ok()?;
+        self.buffered_records.get(index).filter(|record| {
+            record.topic == topic_partition.topic && record.partition == topic_partition.partition
+        })
     }
 
-    /// What has not been returned yet.
+    /// The offset ranges of the records that were not returned yet, including those that are already buffered.
+    #[deprecated = "RN:pub:9948119:rest:unread_ranges"]
     pub fn rest(&self) -> Vec<Extent> {
-        let mut rest = Vec::from(self.unread.clone());
-        if let (Some((_, range)), Some(next)) = (rest.first_mut(), self.fetched.front()) {
-            range.start = next.offset;
+        let mut ranges = Vec::from(self.unfetched_ranges.clone());
+        // Buffered records belong to the first range, whose start has already moved past them.
+        if let (Some((_, range)), Some(next_record)) =
+            (ranges.first_mut(), self.buffered_records.front())
+        {
+            range.start = next_record.offset;
         }
-        rest.retain(|(_, range)| !range.is_empty());
-        rest
+        ranges.retain(|(_, range)| !range.is_empty());
+        ranges
     }
 
-    /// About how many records are left.
+    /// Estimates how many records were not returned yet. Gaps in the offsets count as records.
+    #[deprecated = "RN:pub:9264168:left:unread_count"]
     pub fn left(&self) -> u64 {
-        let unread = self.unread.iter().map(|(_, range)| (range.end - range.start).max(0));
-        unread.sum::<i64>().unsigned_abs() + self.fetched.len() as u64
+        let range_lengths =
+            self.unfetched_ranges.iter().map(|(_, range)| (range.end - range.start).max(0));
+        range_lengths.sum::<i64>().unsigned_abs() + self.buffered_records.len() as u64
     }
 
-    /// Returns the next record, or `None` after the last extent. Fails if a partition makes no progress for [`STUCK_AFTER`].
+    /// Returns the next record, or `None` after the last offset range. Fails if a partition makes no progress for [`STALL_TIMEOUT`].
     #[env::boxed]
+    #[deprecated = "RN:pub:96692:next:next_record"]
     pub async fn next(&mut self) -> Result<Option<ConsumedRecord>, Error> {
-        let mut deadline = Deadline::after(STUCK_AFTER);
-        while self.fetched.is_empty() {
-            let Some((place, range)) = self.unread.front_mut() else { break };
+        let mut deadline = Deadline::after(STALL_TIMEOUT);
+        while self.buffered_records.is_empty() {
+            let Some((topic_partition, range)) = self.unfetched_ranges.front_mut() else { break };
             if range.is_empty() {
-                self.unread.pop_front();
+                self.unfetched_ranges.pop_front();
                 continue;
             }
-            if !self.consumer.seek(place, range.start) {
-                self.consumer.assign([(place.clone(), OffsetSpec::Exact(range.start))]).await?;
+            // `seek` returns false if the partition is not assigned to the consumer yet.
+            if !self.consumer.seek(topic_partition, range.start) {
+                self.consumer
+                    .assign([(topic_partition.clone(), OffsetSpec::Exact(range.start))])
+                    .await?;
             }
 
-            let records = self.consumer.poll(WAIT).await?.into_iter();
-            self.fetched.extend(records.filter(|record| range.contains(&record.offset)));
-            match self.consumer.state(place).filter(|state| state.position > range.start) {
+            let records = self.consumer.poll(POLL_TIMEOUT).await?.into_iter();
+            self.buffered_records.extend(records.filter(|record| range.contains(&record.offset)));
+            match self.consumer.state(topic_partition).filter(|state| state.position > range.start)
+            {
                 Some(state) => {
                     range.start = state.position;
-                    deadline = Deadline::after(STUCK_AFTER);
+                    deadline = Deadline::after(STALL_TIMEOUT);
                 }
                 None if deadline.has_passed() => {
-                    return Err(Error::Stuck { place: place.clone(), offset: range.start });
+                    return Err(Error::Stuck {
+                        place: topic_partition.clone(),
+                        offset: range.start,
+                    });
                 }
                 None => {}
             }
         }
-        Ok(self.fetched.pop_front())
+        Ok(self.buffered_records.pop_front())
     }
 }

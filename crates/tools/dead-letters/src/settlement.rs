@@ -14,14 +14,15 @@ use records::Offset;
 use records::id::{FIRST_ID, derived_id, full_id, is_id};
 use serde::{Deserialize, Serialize};
 
+use crate::dead_letter::{DeadLetter, Letters, Originals, SourceRecord, partition_exists};
 use crate::error::Error;
-use crate::ledger::{Ledger, Ranges};
-use crate::letters::{DeadLetter, Letters, Originals, SourceRecord, has_partition};
+use crate::ledger::{Ledger, OffsetRanges};
 
 /// How many sent records are remembered, so that a record with several dead letters is sent only once.
+#[deprecated = "RN:pub:6952968:REMEMBERED_MAX:SENT_RECORDS_MAX"]
 pub const REMEMBERED_MAX: usize = 500_000;
 
-/// Whether a redrive to the source needs the broker's stamp on a dead letter.
+/// Whether a redrive to the source topic needs the broker's stamp on a dead letter. That is a header which clients cannot write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StampPolicy {
@@ -34,10 +35,12 @@ pub enum StampPolicy {
 
 /// What happens to the dead letters.
 #[derive(Clone, Copy)]
+#[deprecated = "RN:pub:7175021:Action:SettleAction"]
 pub enum Action<'a> {
     /// Their records are sent again.
     Redrive {
         /// The topic to send them to, instead of their source.
+        #[deprecated = "RN:pub:2912187:to:target_topic"]
         to: Option<&'a str>,
     },
     /// They are only marked as settled.
@@ -56,25 +59,37 @@ impl Action<'_> {
 }
 
 /// One run that redrives or discards some dead letters of a topic.
+#[deprecated = "RN:pub:1469845:Settlement:SettlementRun"]
 pub struct Settlement<'a> {
     dry_run: bool,
     action: Action<'a>,
     cluster: Cluster,
-    originals: Originals,
+    original_finder: Originals,
     producer: Producer,
-    /// The records that need not be sent again.
+    /// The positions of the original records that need not be sent again.
+    #[deprecated = "RN:pub:88636:sent:sent_records"]
     pub sent: HashSet<SourceRecord>,
-    stamps: StampPolicy,
-    /// Partition and offset of the letters that the ledger lacks, each with the record that was sent for it.
-    unsaved: Vec<(i32, Offset, Option<Delivery>)>,
-    /// When it stops waiting for its records, so that the acknowledged ones still enter the ledger.
+    stamp_policy: StampPolicy,
+    /// The dead letters that the next commit enters in the ledger.
+    pending: Vec<PendingDeadLetter>,
+    /// When the run stops waiting for its redriven records, so that the acknowledged ones still enter the ledger.
+    #[deprecated = "RN:pub:9901388:patience:send_deadline"]
     pub patience: Option<Deadline>,
-    /// What has become of the letters so far.
+    /// What has become of the dead letters so far.
     pub counts: Counts,
+}
+
+/// A dead letter that is redriven or discarded, but not in the ledger yet.
+struct PendingDeadLetter {
+    partition: i32,
+    offset: Offset,
+    /// The acknowledgement of its redriven record. `None` if no record was sent for it.
+    delivery: Option<Delivery>,
 }
 
 /// What has become of some dead letters.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[deprecated = "RN:pub:824666:Counts:SettlementCounts"]
 pub struct Counts {
     /// The number that have entered the ledger.
     pub settled: u64,
@@ -85,26 +100,28 @@ pub struct Counts {
 }
 
 impl Counts {
-    /// Adds the counts of further letters.
-    pub fn add(&mut self, more: Counts) {
-        self.settled += more.settled;
-        self.skipped += more.skipped;
-        self.unstamped += more.unstamped;
+    /// Adds the counts of further dead letters.
+    pub fn add(&mut self, other: Counts) {
+        self.settled += other.settled;
+        self.skipped += other.skipped;
+        self.unstamped += other.unstamped;
     }
 }
 
 impl<'a> Settlement<'a> {
-    /// Creates the ledger if it is missing. A dry run only counts.
+    /// Begins a run that redrives or discards dead letters. Creates the ledger topic, which records them as settled, if it is missing.
+    ///
+    /// A dry run writes nothing, and only counts.
     pub async fn begin(
         cluster: &Cluster,
         action: Action<'a>,
-        stamps: StampPolicy,
+        stamp_policy: StampPolicy,
         dry_run: bool,
     ) -> Result<Settlement<'a>, Error> {
         if !dry_run {
             Ledger::create(cluster).await?;
         }
-        // The topic decides how large a record may be.
+        // The client's size limit is generous, so that the topic's own limit decides.
         let options = ProducerOptions {
             create_topics: false,
             record_bytes_max: 30 << 20,
@@ -113,70 +130,78 @@ impl<'a> Settlement<'a> {
         Ok(Settlement {
             dry_run,
             action,
-            originals: Originals::new(cluster),
+            original_finder: Originals::new(cluster),
             producer: Producer::new(cluster, options),
             cluster: cluster.clone(),
             sent: HashSet::new(),
-            stamps,
-            unsaved: Vec::new(),
+            stamp_policy,
+            pending: Vec::new(),
             counts: Counts::default(),
             patience: None,
         })
     }
 
-    /// The number of letters that are settled, or will be with the next save.
+    /// The number of dead letters that are settled, or will be with the next commit.
     #[must_use]
+    #[deprecated = "RN:pub:9831657:taken:accepted_count"]
     pub fn taken(&self) -> u64 {
-        self.counts.settled + self.unsaved.len() as u64
+        self.counts.settled + self.pending.len() as u64
     }
 
-    /// Finds the record to redrive for a dead letter. If there is none, counts the dead letter as
-    /// `skipped`. `to` is the topic that the caller has named, if any.
-    async fn record_of(
+    /// Finds the original record to redrive for a dead letter. It goes to `target_topic`, or without one back to its source partition.
+    ///
+    /// If the record or that partition is deleted, counts the dead letter as skipped, and returns `None`.
+    async fn find_record_to_redrive(
         &mut self,
-        letter: &DeadLetter,
-        to: Option<&str>,
+        dead_letter: &DeadLetter,
+        target_topic: Option<&str>,
     ) -> Result<Option<ConsumedRecord>, Error> {
-        if to.is_none() && !has_partition(&self.cluster, &letter.source).await? {
+        if target_topic.is_none() && !partition_exists(&self.cluster, &dead_letter.source).await? {
             self.counts.skipped += 1;
             return Ok(None);
         }
 
-        let record = self.originals.of(letter).await?;
-        self.counts.skipped += u64::from(record.is_none());
+        let record = self.original_finder.of(dead_letter).await?;
+        if record.is_none() {
+            self.counts.skipped += 1;
+        }
         Ok(record)
     }
 
-    /// Queues a dead letter for the next [`Settlement::save`]. In a redrive, it first sends the original record, unless this run has
-    /// sent it. `prepare` can change the record before that.
+    /// Redrives or discards one dead letter. The next [`Settlement::save`] records it as settled.
+    ///
+    /// A redrive produces the original record again, unless this run has already done so for another dead letter. `prepare` can change the record before it is sent.
     #[env::boxed]
+    #[deprecated = "RN:pub:4372804:take:settle"]
     pub async fn take(
         &mut self,
-        letter: DeadLetter,
+        dead_letter: DeadLetter,
         prepare: &(dyn Fn(&mut NewRecord) + Sync),
     ) -> Result<(), Error> {
-        // Without `to`, the dead letter itself decides where its record goes.
+        // Without a target topic, the dead letter's headers decide where its record goes. So a client could forge them, unless the broker's stamp (a header that only it may write) is required.
         if matches!(self.action, Action::Redrive { to: None })
-            && self.stamps == StampPolicy::Required
-            && !letter.is_stamped()
+            && self.stamp_policy == StampPolicy::Required
+            && !dead_letter.is_stamped()
         {
             self.counts.unstamped += 1;
             return Ok(());
         }
 
-        let source = letter.source_record();
+        let source_position = dead_letter.source_record();
         let mut delivery = None;
-        if let Action::Redrive { to } = self.action
-            && !self.sent.contains(&source)
+        if let Action::Redrive { to: target_topic } = self.action
+            && !self.sent.contains(&source_position)
         {
-            let Some(original) = self.record_of(&letter, to).await? else {
+            let Some(original) = self.find_record_to_redrive(&dead_letter, target_topic).await?
+            else {
                 return Ok(());
             };
 
-            let original = with_id(original, &letter.source, letter.source_offset);
+            let original =
+                with_original_id(original, &dead_letter.source, dead_letter.source_offset);
             let mut record = NewRecord {
-                partition: to.is_none().then_some(letter.source.partition),
-                topic: to.map_or(letter.source.topic, Into::into),
+                partition: target_topic.is_none().then_some(dead_letter.source.partition),
+                topic: target_topic.map_or(dead_letter.source.topic, Into::into),
                 // With its old timestamp, retention could delete it at once.
                 timestamp: None,
                 key: original.key,
@@ -185,76 +210,88 @@ impl<'a> Settlement<'a> {
             };
             if !self.dry_run {
                 prepare(&mut record);
-                delivery = Some(within(self.patience, self.producer.send(record)).await?);
+                delivery = Some(await_until(self.patience, self.producer.send(record)).await?);
             }
+            // Bounds the memory. At worst, a record is sent twice.
             if self.sent.len() >= REMEMBERED_MAX {
                 self.sent.clear();
             }
-            // The dead letters of RocketMQ's ordered consumers all have the offset -1.
-            if letter.source_offset >= Offset::ZERO {
-                self.sent.insert(source);
+            // The dead letters of RocketMQ's ordered consumers all have the offset -1, which identifies no record.
+            if dead_letter.source_offset >= Offset::ZERO {
+                self.sent.insert(source_position);
             }
         }
 
-        self.unsaved.push((letter.record.partition, letter.record.offset, delivery));
+        let ConsumedRecord { partition, offset, .. } = dead_letter.record;
+        self.pending.push(PendingDeadLetter { partition, offset, delivery });
         Ok(())
     }
 
-    /// Waits for the records that were sent, and enters their letters in the ledger.
+    /// Waits until the redriven records are acknowledged, and then records the pending dead letters as settled in the ledger topic.
+    ///
+    /// A dead letter whose record has failed stays unsettled. The first such error is returned after the others are recorded.
     #[env::boxed]
-    pub async fn save(&mut self, letters: &mut Letters) -> Result<(), Error> {
-        let mut ranges = Ranges::default();
-        let mut count = 0;
-        let mut failure = None;
-        for (partition, offset, delivery) in std::mem::take(&mut self.unsaved) {
+    #[deprecated = "RN:pub:7077781:save:commit"]
+    pub async fn save(&mut self, reader: &mut Letters) -> Result<(), Error> {
+        let mut settled_offsets = OffsetRanges::default();
+        let mut settled_count = 0;
+        let mut first_error = None;
+        for PendingDeadLetter { partition, offset, delivery } in std::mem::take(&mut self.pending) {
             match delivery {
                 Some(delivery) => {
-                    if let Err(error) = within(self.patience, delivery.wait()).await {
-                        failure.get_or_insert(error);
+                    if let Err(error) = await_until(self.patience, delivery.wait()).await {
+                        first_error.get_or_insert(error);
                         continue;
                     }
                 }
                 // This dead letter may share its record with an earlier one whose delivery has failed.
-                None if failure.is_some() => continue,
+                None if first_error.is_some() => continue,
                 None => {}
             }
-            ranges.add(partition, offset.0, offset.next().0);
-            count += 1;
+            settled_offsets.add(partition, offset.0, offset.next().0);
+            settled_count += 1;
         }
 
         if !self.dry_run {
-            // The records that wait may have used up the memory of the other producer.
+            // A new producer, because unacknowledged records may have used up the buffer of the first.
             let options = ProducerOptions { create_topics: false, ..ProducerOptions::default() };
             let producer = Producer::new(&self.cluster, options);
             let mut deliveries = Vec::new();
-            for entry in letters.ledger.entries(&ranges, self.action.outcome()) {
-                deliveries.push(producer.send(entry).await?);
+            for ledger_record in reader.ledger.entries(&settled_offsets, self.action.outcome()) {
+                deliveries.push(producer.send(ledger_record).await?);
             }
             for delivery in deliveries {
                 delivery.wait().await?;
             }
         }
 
-        self.counts.settled += count;
-        failure.map_or(Ok(()), Err)
+        self.counts.settled += settled_count;
+        first_error.map_or(Ok(()), Err)
     }
 }
 
-/// Waits for a step of the producer, until the deadline if there is one. A step that is over counts also afterwards.
-async fn within<T>(
-    patience: Option<Deadline>,
-    step: impl Future<Output = Result<T, client::ClientError>>,
+/// Awaits an operation of the producer, until `deadline` if there is one. An operation that is already complete succeeds even after the deadline.
+async fn await_until<T>(
+    deadline: Option<Deadline>,
+    operation: impl Future<Output = Result<T, client::ClientError>>,
 ) -> Result<T, Error> {
-    match patience {
-        Some(deadline) => Ok(timeout_at(deadline, step).await.ok_or(Error::Late)??),
-        None => Ok(step.await?),
+    match deadline {
+        Some(deadline) => Ok(timeout_at(deadline, operation).await.ok_or(Error::Late)??),
+        None => Ok(operation.await?),
     }
 }
 
-/// Makes a record that was read from its source keep its id. A copy in a dead letter has that id already.
-fn with_id(mut record: ConsumedRecord, source: &TopicPartition, offset: Offset) -> ConsumedRecord {
+/// Makes a redriven record keep its message id. Unless a header has one, the id derives from a record's position, which a redrive changes. So this adds the original id as a header.
+///
+/// Only a record that was read from `source` at `offset` needs that. The copy in a dead letter has the header already.
+fn with_original_id(
+    mut record: ConsumedRecord,
+    source: &TopicPartition,
+    offset: Offset,
+) -> ConsumedRecord {
     let is_from_source = record.topic == source.topic && record.offset == offset;
-    let headers = || record.headers.iter().map(|it| (it.name.as_bytes(), it.value.as_deref()));
+    let headers =
+        || record.headers.iter().map(|header| (header.name.as_bytes(), header.value.as_deref()));
     if is_from_source && !headers().any(is_id) {
         let id = derived_id(&record.topic, record.partition, offset.0, record.timestamp.0);
         let id = full_id(&id, [record.key.as_deref(), record.value.as_deref()], headers());

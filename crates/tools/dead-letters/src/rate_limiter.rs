@@ -1,4 +1,4 @@
-//! Spreads dead letters over time.
+//! Limits the rate of a redrive.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -6,9 +6,10 @@ use std::time::Duration;
 use env::Env;
 
 /// After a stall, the rate limit lets through at once only as many dead letters as fit into this time.
-const BURST: Duration = Duration::from_millis(20);
+const BURST_WINDOW: Duration = Duration::from_millis(20);
 
 /// A limit on the dead letters per second.
+#[deprecated = "RN:pub:5257785:Pace:RateLimiter"]
 pub struct Pace {
     env: Env,
     interval: Duration,
@@ -16,7 +17,7 @@ pub struct Pace {
 }
 
 impl Pace {
-    /// `None` sets no limit.
+    /// `rate` is in dead letters per second. `None` sets no limit.
     #[must_use]
     pub fn new(env: &Env, rate: Option<NonZeroU32>) -> Pace {
         let interval = rate.map_or(Duration::ZERO, |rate| Duration::from_secs(1) / rate.get());
@@ -29,6 +30,6 @@ impl Pace {
         if self.next_due > now {
             env::clock::sleep(self.next_due.saturating_sub(now)).await;
         }
-        self.next_due = self.next_due.max(now.saturating_sub(BURST)) + self.interval;
+        self.next_due = self.next_due.max(now.saturating_sub(BURST_WINDOW)) + self.interval;
     }
 }
