@@ -8,7 +8,7 @@ use gateway::{Agent, Result};
 use serde::{Deserialize, Serialize};
 
 use crate::backlog;
-use crate::nodes::{NodeReply, NodeRequest, ask_all};
+use crate::nodes::{NodeRequest, NodeResponse, call_all_nodes};
 use crate::protocol::Backlog;
 
 /// What the deletion of a user ends, and what it leaves. Each entry is a human-readable line.
@@ -33,7 +33,8 @@ pub struct UserRemains {
     pub tokens: Vec<String>,
 }
 
-/// Lists the ACLs that name a user, and its entry in `super.users`, one line each.
+/// Lists the ACLs that name a user, and its entry in `super.users`, one line each. The caller needs Describe on the cluster.
+#[deprecated = "RN:pub:3754153:rights_of:describe_user_permissions"]
 pub fn rights_of(agent: &Agent, user: &str) -> Result<Vec<String>> {
     agent.require(Action::Describe, Resource::CLUSTER)?;
     let principal = principal_of(user);
@@ -41,32 +42,36 @@ pub fn rights_of(agent: &Agent, user: &str) -> Result<Vec<String>> {
 
     let acls =
         policy.acls().iter().filter(|acl| acl.principal == principal).map(ToString::to_string);
-    let all = agent.is_super_user(user).then(|| format!("super.users has {principal}"));
-    Ok(all.into_iter().chain(acls).collect())
+    let super_user_line = agent.is_super_user(user).then(|| format!("super.users has {principal}"));
+    Ok(super_user_line.into_iter().chain(acls).collect())
 }
 
-/// Lists what stays in force after a user is deleted, and what ends with it.
+/// Previews the deletion of a user, without changing anything: whether it would be rejected, what would end with the user (ACLs, quotas, other ways to authenticate, sessions, tokens), and what would stay in force.
 #[env::boxed]
+#[deprecated = "RN:pub:5273301:remains_of:preview_user_deletion"]
 pub async fn remains_of(agent: &Agent, user: &str) -> Result<UserRemains> {
     agent.require(Action::Describe, Resource::CLUSTER)?;
-    let refusal = agent.check_user_deletion(user).await.err().map(|error| error.message);
+    let deletion_error = agent.check_user_deletion(user).await.err().map(|error| error.message);
     let principal = principal_of(user);
 
     let policy = agent.gateway().guard().policy();
     let acls = policy.acls_of(user).filter(|acl| acl.allows).map(ToString::to_string);
     let quotas = policy.quota_entities_of(user).map(|entity| format!("the quotas of {entity}"));
-    let rights = acls.chain(quotas).collect();
+    let permissions = acls.chain(quotas).collect();
 
+    // `effects` lists what outlives the user.
     let mut effects = Vec::from_iter(agent.is_super_user(user).then(|| {
         format!("super.users has {principal}, so a new user with this name is a super user")
     }));
     let allows_without_acl = agent.gateway().config().security.allows_without_acl;
-    let kept = policy.acls_outlasting(user, allows_without_acl);
-    effects.extend(kept.iter().map(|acl| format!("the ACL '{acl}'")));
+    let surviving_acls = policy.acls_outlasting(user, allows_without_acl);
+    effects.extend(surviving_acls.iter().map(|acl| format!("the ACL '{acl}'")));
 
+    // The AMQP bindings, policies and exchange settings that the user has created keep routing messages.
     let image = agent.gateway().image();
-    let own = image.topology().authors().filter(|(_, author)| *author.principal == principal);
-    effects.extend(own.map(|(route, _)| match route {
+    let user_routes =
+        image.topology().authors().filter(|(_, author)| *author.principal == principal);
+    effects.extend(user_routes.map(|(route, _)| match route {
         Route::Queue(name) => format!("the dead-letter exchange of queue {name}"),
         Route::Exchange(name) => format!("the alternate exchange of exchange {name}"),
         Route::Binding(binding) => {
@@ -74,22 +79,22 @@ pub async fn remains_of(agent: &Agent, user: &str) -> Result<UserRemains> {
         }
         Route::Policy(name) => format!("the policy {name}"),
     }));
-    effects.extend(scheduled(agent, &principal).await?);
+    effects.extend(describe_scheduled_messages(agent, &principal).await?);
 
-    let tokens = tokens(agent, &principal);
-    let sessions = sessions(agent, principal).await;
+    let tokens = describe_delegation_tokens(agent, &principal);
+    let sessions = session_backlogs(agent, principal).await;
     Ok(UserRemains {
-        refusal,
-        rights,
-        logins: other_logins(agent, user),
+        refusal: deletion_error,
+        rights: permissions,
+        logins: describe_other_auth_methods(agent, user),
         effects,
         sessions,
         tokens,
     })
 }
 
-/// Describes the tokens that belong to `principal`. Only a caller that may revoke tokens sees them.
-fn tokens(agent: &Agent, principal: &str) -> Vec<String> {
+/// Describes the delegation tokens that belong to `principal`, one line each. Only a caller that may revoke tokens sees them.
+fn describe_delegation_tokens(agent: &Agent, principal: &str) -> Vec<String> {
     if !agent.may(Action::Alter, Resource::CLUSTER) {
         return Vec::new();
     }
@@ -99,78 +104,88 @@ fn tokens(agent: &Agent, principal: &str) -> Vec<String> {
     tokens.map(|token| format!("{}, which logs in as {}", token.id, token.owner)).collect()
 }
 
-/// The backlogs of the sessions that belong to `principal`, as far as the caller may see them.
-async fn sessions(agent: &Agent, principal: String) -> Vec<Backlog> {
-    let mut parts = Vec::new();
-    for (_, reply) in ask_all(agent, &NodeRequest::ReadersOf(principal)).await.replies {
-        if let NodeReply::Readers(of_node) = reply {
-            parts.extend(of_node);
+/// Asks all nodes for the backlogs of the MQTT sessions that belong to `principal`. Leaves out those that the caller may not describe.
+async fn session_backlogs(agent: &Agent, principal: String) -> Vec<Backlog> {
+    let mut partial_backlogs = Vec::new();
+    for (_, reply) in call_all_nodes(agent, &NodeRequest::BacklogsOfUser(principal)).await.by_node {
+        if let NodeResponse::Backlogs(node_backlogs) = reply {
+            partial_backlogs.extend(node_backlogs);
         }
     }
-    parts.retain(|it| it.need.is_met(agent, &it.backlog.reader, it.backlog.topic.as_deref()));
-    backlog::joined(parts).into_iter().map(|it| it.backlog).collect()
+    partial_backlogs.retain(|part| part.is_visible_to(agent));
+    backlog::merge_partial_backlogs(partial_backlogs)
+        .into_iter()
+        .map(|reader| reader.backlog)
+        .collect()
 }
 
-/// Describes each way in which `user` can authenticate without its stored password.
-fn other_logins(agent: &Agent, user: &str) -> Vec<String> {
-    let mut logins = Vec::new();
+/// Describes each way in which `user` can authenticate without its stored password, one line for each listener and method.
+fn describe_other_auth_methods(agent: &Agent, user: &str) -> Vec<String> {
+    let mut lines = Vec::new();
     for listener in &agent.gateway().config().security.listeners {
         let methods = [
             (listener.plain_users.contains_key(user), "its password in sasl.jaas.config"),
             (listener.oauth.is_some(), "an OAuth token with its name"),
             (listener.has_login() && !listener.protocol.has_sasl(), "a certificate with its name"),
         ];
-        let open = methods.into_iter().filter(|(is_open, _)| *is_open);
-        logins.extend(open.map(|(_, way)| {
-            format!("authentication at the listener {} with {way}", listener.name)
+        let enabled = methods.into_iter().filter(|(is_enabled, _)| *is_enabled);
+        lines.extend(enabled.map(|(_, method)| {
+            format!("authentication at the listener {} with {method}", listener.name)
         }));
     }
-    logins
+    lines
 }
 
-/// Describes the delayed messages, reminders and notices that `principal` may have scheduled, one line for each topic or reader.
+/// Describes the work that `principal` may have scheduled and that would outlive the user: delayed messages, actors' reminders, and notifications ("notices"). Returns one line for each topic or backlog.
 ///
-/// Records do not name their writer, so the counts include those of all users.
-async fn scheduled(agent: &Agent, principal: &str) -> Result<Vec<String>> {
+/// Records do not name their producer, so the counts include those of all users.
+async fn describe_scheduled_messages(agent: &Agent, principal: &str) -> Result<Vec<String>> {
     let gateway = agent.gateway();
     let policy = gateway.guard().policy();
     let mut lines = Vec::new();
 
-    // These ACLs can allow writes to topics without naming them.
-    let has_indirect_rule = policy.acls().iter().any(|acl| {
+    // The check of each topic below misses two kinds of ACLs: those on a pseudo-topic (with '@' or ':'), such as an exchange or an MQTT filter, and those for one host.
+    let has_indirect_acl = policy.acls().iter().any(|acl| {
         acl.allows
             && [principal, "User:*"].contains(&&*acl.principal)
             && (acl.name.contains(['@', ':']) || acl.host != "*")
     });
-    for (topic, count) in crate::delays::waiting(agent).await {
+    for (topic, count) in crate::delays::count_in_cluster(agent).await {
+        let any_address = std::net::Ipv4Addr::UNSPECIFIED.into();
         let may_write = gateway.guard().permits_to(
-            (principal, [0; 4].into()),
+            (principal, any_address),
             Action::Write,
             Resource::topic(&topic),
         );
-        if (may_write || has_indirect_rule) && agent.may(Action::Describe, Resource::topic(&topic))
-        {
+        if (may_write || has_indirect_acl) && agent.may(Action::Describe, Resource::topic(&topic)) {
             lines.push(format!("delayed messages in topic {topic}, which may be its own: {count}"));
         }
     }
 
-    for kind in ["reminders", "notices"].into_iter().filter(|_| has_indirect_rule) {
+    if !has_indirect_acl {
+        return Ok(lines);
+    }
+    for kind in ["reminders", "notices"] {
         let query =
             backlog::ViewQuery { kind: Some(kind.to_owned()), ..backlog::ViewQuery::default() };
-        let readers =
-            backlog::list(agent, query).await?.items.into_iter().filter(|it| it.delayed > 0);
-        lines
-            .extend(readers.map(|it| {
-                format!("{kind} of {}, which may be its own: {}", it.reader, it.delayed)
-            }));
+        let backlogs = backlog::list(agent, query)
+            .await?
+            .items
+            .into_iter()
+            .filter(|backlog| backlog.delayed > 0);
+        lines.extend(backlogs.map(|backlog| {
+            format!("{kind} of {}, which may be its own: {}", backlog.reader, backlog.delayed)
+        }));
     }
     Ok(lines)
 }
 
-/// Each topic that holds copies, with the topics whose read denials apply to it for that reason.
+/// Maps each topic that holds copies of other topics' records to those source topics. An ACL that denies reading a source also applies to the copies.
+#[deprecated = "RN:pub:327855:Copies:CopySources"]
 pub type Copies = BTreeMap<String, BTreeSet<String>>;
 
-/// Lists the topics that hold copies of other topics' records. A caller who may see the ACLs may see these.
+/// Lists the topics that hold copies of other topics' records, such as dead-letter topics, each with its sources. The caller needs the same permission as for listing ACLs.
+#[deprecated = "RN:pub:9961395:copies:list_copy_sources"]
 pub fn copies(agent: &Agent) -> Result<Copies> {
     agent.require(Action::Describe, Resource::CLUSTER)?;
     let policy = agent.gateway().guard().policy();

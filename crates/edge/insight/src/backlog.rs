@@ -1,4 +1,4 @@
-//! What every reader of the cluster has not finished.
+//! The backlog of every reader in the cluster. A reader is a consumer group, a queue, an MQTT session, or something else that consumes a topic.
 
 use std::cmp::Reverse;
 use std::collections::btree_map::Entry;
@@ -9,11 +9,11 @@ use env::clock::Deadline;
 use gateway::{Agent, Kind, Result};
 use serde::{Deserialize, Serialize};
 
-use crate::letter_counts::{LetterCounts, READING_TIME};
-use crate::nodes::{Listing, NodeReply, NodeRequest, ask_all, page};
+use crate::dead_letter_counts::{DEAD_LETTER_READ_TIMEOUT, DeadLetterCounts};
+use crate::nodes::{Listing, NodeRequest, NodeResponse, call_all_nodes, page_range};
 use crate::protocol::{Backlog, Reader};
 
-const KINDS: [&str; 8] = [
+const BACKLOG_KINDS: [&str; 8] = [
     "group",
     "share-group",
     "queue",
@@ -41,103 +41,117 @@ pub struct ViewQuery {
     pub limit: Option<usize>,
 }
 
-/// Lists the backlogs that match the query and that the caller may see, the longest first.
+/// Lists the backlogs of consumer groups, queues and sessions (together "readers") that match the query and that the caller may see, the longest first. Each includes the count of its unsettled dead letters.
 #[env::boxed]
 pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<Backlog>> {
-    let page = page(query.offset, query.limit)?;
-    let text = query.q.to_lowercase();
-    let is_valid_kind = query.kind.as_deref().is_none_or(|it| KINDS.contains(&it));
-    Kind::Invalid.unless(is_valid_kind, format_args!("The kinds are {}.", KINDS.join(", ")))?;
+    let rows = page_range(query.offset, query.limit)?;
+    let search_text = query.q.to_lowercase();
+    let is_valid_kind = query.kind.as_deref().is_none_or(|kind| BACKLOG_KINDS.contains(&kind));
+    Kind::Invalid
+        .unless(is_valid_kind, format_args!("The kinds are {}.", BACKLOG_KINDS.join(", ")))?;
 
-    let (answers, survey) =
-        tokio::join!(ask_all(agent, &NodeRequest::Readers), agent.gateway().surveyor().survey());
-    let parts = answers.replies.into_iter().flat_map(|(_, reply)| match reply {
-        NodeReply::Readers(of_node) => of_node,
+    let (responses, cluster_stats) = tokio::join!(
+        call_all_nodes(agent, &NodeRequest::Backlogs),
+        agent.gateway().surveyor().survey()
+    );
+    let partial_backlogs = responses.by_node.into_iter().flat_map(|(_, reply)| match reply {
+        NodeResponse::Backlogs(node_backlogs) => node_backlogs,
         _ => Vec::new(),
     });
-    let readers = joined(parts.collect());
-    let mut readers_by_letter_topic = BTreeMap::<String, BTreeSet<String>>::new();
+    let readers = merge_partial_backlogs(partial_backlogs.collect());
+    let mut readers_by_dead_letter_topic = BTreeMap::<String, BTreeSet<String>>::new();
     for reader in &readers {
         for topic in &reader.letter_topics {
-            readers_by_letter_topic
+            readers_by_dead_letter_topic
                 .entry(topic.clone())
                 .or_default()
                 .insert(reader.backlog.reader.clone());
         }
     }
 
-    let shown = readers.into_iter().filter(|Reader { backlog: it, need, .. }| {
-        query.kind.as_ref().is_none_or(|kind| *kind == it.kind)
-            && (query.topic.is_none() || query.topic == it.topic)
-            && (text.is_empty() || it.reader.to_lowercase().contains(&text))
-            && need.is_met(agent, &it.reader, it.topic.as_deref())
+    let matching = readers.into_iter().filter(|reader| {
+        let backlog = &reader.backlog;
+        query.kind.as_ref().is_none_or(|kind| *kind == backlog.kind)
+            && (query.topic.is_none() || query.topic == backlog.topic)
+            && (search_text.is_empty() || backlog.reader.to_lowercase().contains(&search_text))
+            && reader.is_visible_to(agent)
     });
 
-    let open_letters = |topic: &String| {
-        let topic = survey
+    let unsettled_dead_letters = |topic: &String| {
+        let topic = cluster_stats
             .image
             .topic(topic)
             .filter(|_| agent.may(Action::Describe, Resource::topic(topic)))?;
-        survey.topic(topic.id).open_letters
+        cluster_stats.topic(topic.id).open_letters
     };
 
-    let deadline = Deadline::after(READING_TIME);
+    let deadline = Deadline::after(DEAD_LETTER_READ_TIMEOUT);
     let mut shared_topics = BTreeMap::new();
-    let mut all = Vec::new();
-    for Reader { mut backlog, letter_topics, .. } in Vec::from_iter(shown) {
+    let mut backlogs = Vec::new();
+    for Reader { mut backlog, letter_topics: dead_letter_topics, .. } in Vec::from_iter(matching) {
         let mut counts = Vec::new();
-        for name in letter_topics {
-            let Some((open, topic)) = open_letters(&name).zip(survey.image.topic(&name)) else {
-                continue;
-            };
-            if open == 0 || readers_by_letter_topic[&name].len() == 1 {
-                counts.push(open);
+        for name in dead_letter_topics {
+            let Some(unsettled) = unsettled_dead_letters(&name) else { continue };
+            let Some(topic) = cluster_stats.image.topic(&name) else { continue };
+            if unsettled == 0 || readers_by_dead_letter_topic[&name].len() == 1 {
+                counts.push(unsettled);
                 continue;
             }
 
-            let letters = match shared_topics.entry(name) {
-                Entry::Occupied(known) => known.into_mut(),
-                Entry::Vacant(new) => {
-                    new.insert(Box::pin(LetterCounts::read(agent, topic, deadline)).await)
+            // Several readers share this dead-letter topic, so only its records tell whose they are.
+            let counts_by_origin = match shared_topics.entry(name) {
+                Entry::Occupied(entry) => entry.into_mut(),
+                Entry::Vacant(entry) => {
+                    entry.insert(Box::pin(DeadLetterCounts::read(agent, topic, deadline)).await)
                 }
             };
-            backlog.estimated |= !letters.is_complete;
-            counts.push(letters.of(&backlog));
+            backlog.estimated |= !counts_by_origin.is_complete;
+            counts.push(counts_by_origin.count_for(&backlog));
         }
-        backlog.dead_letters =
-            counts.into_iter().reduce(|sum, it| sum + it).or(backlog.dead_letters);
-        all.push(backlog);
+        if !counts.is_empty() {
+            backlog.dead_letters = Some(counts.into_iter().sum());
+        }
+        backlogs.push(backlog);
     }
-    all.sort_by_key(|it| Reverse((it.waiting.unwrap_or(i64::MAX), it.in_flight, it.dead_letters)));
-    Ok(Listing::of(agent, all, page, answers.missing))
+    // A backlog of unknown length comes first.
+    backlogs.sort_by_key(|backlog| {
+        Reverse((backlog.waiting.unwrap_or(i64::MAX), backlog.in_flight, backlog.dead_letters))
+    });
+    Ok(Listing::paginate(agent, backlogs, rows, responses.missing_nodes))
 }
 
-/// The number of open dead letters in each topic that has some, as far as the caller may see it.
+/// Counts the dead letters that were neither redriven nor discarded, in each topic that has some and that the caller may describe.
+#[deprecated = "RN:pub:8161589:open_letters:count_unsettled_dead_letters"]
 pub async fn open_letters(agent: &Agent) -> Result<BTreeMap<String, i64>> {
-    let survey = agent.gateway().surveyor().survey().await;
-    let seen =
-        survey.image.topics().filter(|it| agent.may(Action::Describe, Resource::topic(&it.name)));
-    let counts = seen
-        .filter_map(|topic| Some((topic.name.to_string(), survey.topic(topic.id).open_letters?)));
+    let cluster_stats = agent.gateway().surveyor().survey().await;
+    let visible_topics = cluster_stats
+        .image
+        .topics()
+        .filter(|topic| agent.may(Action::Describe, Resource::topic(&topic.name)));
+    let counts = visible_topics.filter_map(|topic| {
+        Some((topic.name.to_string(), cluster_stats.topic(topic.id).open_letters?))
+    });
     Ok(counts.filter(|(_, count)| *count > 0).collect())
 }
 
-/// Merges the parts that several nodes report for the same reader and topic, and adds up their counts. The result is sorted by kind and
-/// name.
-pub(crate) fn joined(mut parts: Vec<Reader>) -> Vec<Reader> {
-    fn name(Reader { backlog, .. }: &Reader) -> (&str, &str, Option<&str>) {
+/// Merges the partial backlogs that several nodes report for the same reader (group, queue or session) and topic, by adding up their counts. The result is sorted by kind and name.
+pub(crate) fn merge_partial_backlogs(mut parts: Vec<Reader>) -> Vec<Reader> {
+    fn merge_key(Reader { backlog, .. }: &Reader) -> (&str, &str, Option<&str>) {
         (&backlog.kind, &backlog.reader, backlog.topic.as_deref())
     }
+    // One unknown part makes the sum unknown.
     let both = |one: Option<i64>, other: Option<i64>| Some(one? + other?);
-    parts.sort_by(|one, other| name(one).cmp(&name(other)));
+    parts.sort_by(|one, other| merge_key(one).cmp(&merge_key(other)));
+    // `dedup_by` keeps `sum`, the first of each run, and removes `part` if this returns true.
     parts.dedup_by(|part, sum| {
-        let is_same = name(part) == name(sum);
+        let is_same = merge_key(part) == merge_key(sum);
         if is_same {
             let part = &part.backlog;
             let sum = &mut sum.backlog;
             sum.waiting = both(sum.waiting, part.waiting);
             sum.in_flight = both(sum.in_flight, part.in_flight);
             sum.delayed += part.delayed;
+            // Each partition has the same consumers, so they do not add up.
             sum.consumers = sum.consumers.max(part.consumers);
             sum.oldest = sum.oldest.into_iter().chain(part.oldest).min();
             sum.dead_letters = both(sum.dead_letters, part.dead_letters);
@@ -174,10 +188,10 @@ mod tests {
             part("orders", Some(1), 1, Some(90)),
         ];
 
-        let readers = joined(parts);
+        let readers = merge_partial_backlogs(parts);
 
         assert_eq!(
-            Vec::from_iter(readers.iter().map(|it| &it.backlog.reader)),
+            Vec::from_iter(readers.iter().map(|reader| &reader.backlog.reader)),
             ["audit", "orders"]
         );
         let orders = &readers[1].backlog;
@@ -188,7 +202,10 @@ mod tests {
 
     #[test]
     fn one_unknown_part_makes_the_sum_unknown() {
-        let readers = joined(vec![part("orders", Some(3), 0, None), part("orders", None, 0, None)]);
+        let readers = merge_partial_backlogs(vec![
+            part("orders", Some(3), 0, None),
+            part("orders", None, 0, None),
+        ]);
 
         assert_eq!(readers[0].backlog.waiting, None);
     }

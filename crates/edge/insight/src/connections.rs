@@ -1,4 +1,4 @@
-//! The connections of all nodes. Without the right to describe the cluster, a user sees only its own.
+//! The connections of all nodes. Without the permission to describe the cluster, a user sees only its own.
 
 use std::cmp::Reverse;
 
@@ -9,11 +9,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits::NODE_WAIT;
 use crate::nodes::{
-    ConnectionFilter, ConnectionReport, Listing, NodeReply, NodeRequest, ask_all, page, user_of,
+    ConnectionFilter, ConnectionReport, Listing, NodeRequest, NodeResponse, call_all_nodes,
+    page_range, user_name_of,
 };
 
 /// The names of the listeners' protocols.
-const PROTOCOLS: [&str; 8] =
+const PROTOCOL_NAMES: [&str; 8] =
     ["kafka", "rocketmq", "remoting", "mqtt", "amqp", "stomp", "nats", "http"];
 
 /// Which connections to list.
@@ -70,89 +71,106 @@ pub struct OpenConnection {
 /// Lists the connections of all nodes that match the query. Without Describe on the cluster, the caller sees only its own.
 #[env::boxed]
 pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<OpenConnection>> {
-    let page = page(query.offset, query.limit)?;
-    let sees_all = agent.may(Action::Describe, Resource::CLUSTER);
-    let mut principal = query.user.as_deref().map(principal_of);
-    let own_principal = agent.caller().principal();
-    if !sees_all && principal.get_or_insert_with(|| own_principal.to_owned()) != own_principal {
-        agent.require(Action::Describe, Resource::CLUSTER)?;
-    }
-
-    let protocol = query.protocol.map(|it| it.to_lowercase());
-    let text = query.q.to_lowercase();
-    let selection = ConnectionFilter {
-        protocol: protocol.clone(),
-        principal,
-        text,
-        is_by_rate: query.busiest,
-        count: page.end,
+    let rows = page_range(query.offset, query.limit)?;
+    let may_describe_cluster = agent.may(Action::Describe, Resource::CLUSTER);
+    let caller = agent.caller().principal();
+    let principal = match query.user.as_deref().map(principal_of) {
+        requested if may_describe_cluster => requested,
+        None => Some(caller.to_owned()),
+        Some(requested) => {
+            if requested != caller {
+                agent.require(Action::Describe, Resource::CLUSTER)?;
+            }
+            Some(requested)
+        }
     };
 
-    let answers = ask_all(agent, &NodeRequest::Connections(selection)).await;
-    let mut all = Vec::new();
+    let protocol = query.protocol.map(|name| name.to_lowercase());
+    let text = query.q.to_lowercase();
+    let filter = ConnectionFilter {
+        protocol: protocol.clone(),
+        principal,
+        search_text: text,
+        sorts_by_rate: query.busiest,
+        limit: rows.end,
+    };
+
+    let responses = call_all_nodes(agent, &NodeRequest::Connections(filter)).await;
+    let mut connections = Vec::new();
     let mut total = 0;
-    for (node, reply) in answers.replies {
-        if let NodeReply::Connections(some, count) = reply {
-            all.extend(some.into_iter().map(|it| row(agent, node, it)));
-            total += count;
+    for (node, reply) in responses.by_node {
+        if let NodeResponse::Connections(reports, match_count) = reply {
+            connections
+                .extend(reports.into_iter().map(|report| to_listing_row(agent, node, report)));
+            total += match_count;
         }
     }
 
-    // A protocol of a program that embeds the broker has a name of its own.
-    let is_known = total > 0 || protocol.is_none_or(|it| PROTOCOLS.contains(&&*it));
-    Kind::Invalid.unless(is_known, format_args!("The protocols are {}.", PROTOCOLS.join(", ")))?;
+    // A program that embeds the broker can add protocols. So any name that matches a connection is valid too.
+    let is_valid_protocol =
+        total > 0 || protocol.is_none_or(|name| PROTOCOL_NAMES.contains(&&*name));
+    Kind::Invalid.unless(
+        is_valid_protocol,
+        format_args!("The protocols are {}.", PROTOCOL_NAMES.join(", ")),
+    )?;
 
     if query.busiest {
-        all.sort_by_key(|it| Reverse(it.bytes_in_per_second + it.bytes_out_per_second));
+        connections.sort_by_key(|connection| {
+            Reverse(connection.bytes_in_per_second + connection.bytes_out_per_second)
+        });
     } else {
-        all.sort_by_key(|it| it.since);
+        connections.sort_by_key(|connection| connection.since);
     }
-    Ok(Listing { total, ..Listing::of(agent, all, page, answers.missing) })
+    Ok(Listing { total, ..Listing::paginate(agent, connections, rows, responses.missing_nodes) })
 }
 
 /// Converts a node's report of a connection into a row of the listing, without the topics that the caller may not describe.
-fn row(agent: &Agent, node: NodeId, open: ConnectionReport) -> OpenConnection {
-    let is_shown = |(name, is_topic): &(String, bool)| {
-        !is_topic || agent.may(Action::Describe, Resource::topic(name))
+fn to_listing_row(agent: &Agent, node: NodeId, report: ConnectionReport) -> OpenConnection {
+    let visible_names = |names: Vec<(String, bool)>| {
+        let is_visible = |(name, is_topic): &(String, bool)| {
+            !is_topic || agent.may(Action::Describe, Resource::topic(name))
+        };
+        names.into_iter().filter(is_visible).map(|(name, _)| name).collect()
     };
+    let [bytes_in, bytes_out] = report.traffic;
+    let [bytes_in_per_second, bytes_out_per_second] = report.rates;
     OpenConnection {
-        id: format!("{node}-{}", open.number),
+        id: format!("{node}-{}", report.connection_id),
         // In a protocol without client ids, the protocol's name stands in as the client id for quotas. Do not show that.
-        client: open.client.filter(|it| *it != open.protocol),
-        protocol: open.protocol,
-        vhost: open.host,
-        user: open.principal.as_deref().map(user_of),
-        address: open.peer.to_string(),
-        since: open.since_ms,
-        bytes_in: open.traffic[0],
-        bytes_out: open.traffic[1],
-        bytes_in_per_second: open.rates[0],
-        bytes_out_per_second: open.rates[1],
-        reads: open.reads.into_iter().filter(is_shown).map(|it| it.0).collect(),
-        writes: open.writes.into_iter().filter(is_shown).map(|it| it.0).collect(),
+        client: report.client_id.filter(|client_id| *client_id != report.protocol),
+        protocol: report.protocol,
+        vhost: report.vhost,
+        user: report.principal.as_deref().map(user_name_of),
+        address: report.peer.to_string(),
+        since: report.since_ms,
+        bytes_in,
+        bytes_out,
+        bytes_in_per_second,
+        bytes_out_per_second,
+        reads: visible_names(report.reads),
+        writes: visible_names(report.writes),
     }
 }
 
-/// Ends a connection as if its client had vanished.
+/// Closes a client's connection on any node, as if the client had vanished, and writes that to the audit log. `id` is `NODE-NUMBER`, as in the list of connections.
 #[env::boxed]
 pub async fn close(agent: &Agent, id: &str) -> Result<()> {
     agent.require(Action::Alter, Resource::CLUSTER)?;
-    let parts = id
-        .trim()
-        .split_once('-')
-        .and_then(|(node, number)| Some((NodeId(node.parse().ok()?), number.parse().ok()?)));
-    let (node, number) =
-        parts.ok_or_else(|| Kind::Invalid.because("The id of a connection looks like 1-4711."))?;
+    let parsed_id = id.trim().split_once('-').and_then(|(node, connection_id)| {
+        Some((NodeId(node.parse().ok()?), connection_id.parse().ok()?))
+    });
+    let (node, connection_id) = parsed_id
+        .ok_or_else(|| Kind::Invalid.because("The id of a connection looks like 1-4711."))?;
     agent.gateway().image().broker(node).ok_or_else(|| no_such("connection", id))?;
 
     let router = &agent.gateway().remote().router;
-    let ask = NodeRequest::Close(number);
-    let reply = router.at_node(node, &ask, NODE_WAIT).await;
+    let request = NodeRequest::CloseConnection(connection_id);
+    let reply = router.at_node(node, &request, NODE_WAIT).await;
     match reply.map_err(|error| {
         unavailable(format_args!("Node {node} does not answer: {}", error.message))
     })? {
-        NodeReply::Closed(Some(what)) => {
-            agent.audit("CloseConnection", &format!("{id}: {what}"), Ok(()))
+        NodeResponse::Closed(Some(description)) => {
+            agent.audit("CloseConnection", &format!("{id}: {description}"), Ok(()))
         }
         _ => Err(no_such("connection", id)),
     }

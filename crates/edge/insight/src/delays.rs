@@ -5,33 +5,34 @@ use std::collections::BTreeMap;
 use gateway::{Agent, PartitionId};
 
 use crate::inspector::Inspector;
-use crate::nodes::{NodeReply, NodeRequest, ask_all};
+use crate::nodes::{NodeRequest, NodeResponse, call_all_nodes};
 
-/// Counts the delayed messages of each topic that has any, over all nodes that answer. The caller checks who may see the counts.
-pub(crate) async fn waiting(agent: &Agent) -> BTreeMap<String, i64> {
+/// Counts the delayed messages that are not due yet in each topic that has any, over all nodes that respond. Checks no permissions, so the calling code must filter the result.
+pub(crate) async fn count_in_cluster(agent: &Agent) -> BTreeMap<String, i64> {
     let mut counts = BTreeMap::new();
 
-    for (_, reply) in ask_all(agent, &NodeRequest::Delayed).await.replies {
-        let NodeReply::Delayed(of_node) = reply else { continue };
-        for (topic, count) in of_node {
+    for (_, reply) in call_all_nodes(agent, &NodeRequest::DelayedCounts).await.by_node {
+        let NodeResponse::DelayedCounts(partition_counts) = reply else { continue };
+        for (topic, count) in partition_counts {
             *counts.entry(topic).or_default() += count;
         }
     }
     counts
 }
 
-/// Counts the delayed messages in each partition that this node leads. Returns a topic name and a count for each that has any.
-pub(crate) async fn led(here: &Inspector) -> Vec<(String, i64)> {
+/// Counts the delayed messages that are not due yet in each partition that this node leads. Returns a topic name and a count for each partition that has any, and skips one that fails.
+pub(crate) async fn count_in_leader_partitions(inspector: &Inspector) -> Vec<(String, i64)> {
     let mut partitions = Vec::new();
-    for topic in here.remote.node().image().topics() {
-        let numbers = (0..).take(topic.partitions.len());
-        let led = numbers.filter_map(|number| here.led(PartitionId::of(topic, number)));
-        partitions.extend(led.filter(|partition| partition.delays_delivery()));
+    for topic in inspector.remote.node().image().topics() {
+        let partition_indexes = (0..).take(topic.partitions.len());
+        let leader_partitions =
+            partition_indexes.filter_map(|index| inspector.led(PartitionId::of(topic, index)));
+        partitions.extend(leader_partitions.filter(|partition| partition.delays_delivery()));
     }
 
     let mut counts = Vec::new();
     for partition in partitions {
-        if let Ok(waiting) = here.remote.drivers.delays.waiting(&partition).await
+        if let Ok(waiting) = inspector.remote.drivers.delays.waiting(&partition).await
             && waiting.count > 0
         {
             counts.push((partition.id().topic.to_string(), waiting.count));

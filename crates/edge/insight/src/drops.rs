@@ -1,4 +1,4 @@
-//! The last drops and refusals of all nodes. They name users and addresses, so they need the right to describe the cluster.
+//! The messages that the nodes have recently dropped, and the requests that they have rejected. The entries name users and addresses, so they need the permission to describe the cluster.
 
 use std::cmp::Reverse;
 
@@ -7,7 +7,7 @@ use gateway::{Agent, Result};
 use serde::{Deserialize, Serialize};
 
 pub use crate::nodes::Dropped;
-use crate::nodes::{Listing, NodeReply, NodeRequest, ask_all, page};
+use crate::nodes::{Listing, NodeRequest, NodeResponse, call_all_nodes, page_range};
 
 /// Which of them to list.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -22,36 +22,42 @@ pub struct ViewQuery {
     pub limit: Option<usize>,
 }
 
-/// Lists the recent drops and refusals that match the query, the newest first.
+/// Lists the messages that any node has recently dropped and the requests that it has rejected, the newest first. Only entries that contain the query's text are included.
 #[env::boxed]
 pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<Dropped>> {
     agent.require(Action::Describe, Resource::CLUSTER)?;
-    let page = page(query.offset, query.limit)?;
-    let text = query.q.to_lowercase();
-    let (mut all, missing) = of_visible_topics(agent).await;
+    let rows = page_range(query.offset, query.limit)?;
+    let search_text = query.q.to_lowercase();
+    let (mut events, missing_nodes) = collect_visible_drops(agent).await;
     if !agent.may(Action::Alter, Resource::CLUSTER) {
         // These details name exchanges, keys, groups or MQTT topics, which an ACL may hide.
-        let named = all.iter_mut().filter(|it| it.topic.is_none() && it.reason != "limit");
-        named.for_each(|it| it.detail.clear());
+        for event in &mut events {
+            if event.topic.is_none() && event.reason != "limit" {
+                event.detail.clear();
+            }
+        }
     }
 
-    all.retain(|it| {
-        let texts = [&it.protocol, &it.topic, &it.user, &it.client].into_iter().flatten();
-        texts.chain([&it.reason, &it.detail]).any(|it| it.to_lowercase().contains(&text))
+    events.retain(|event| {
+        let optional_fields =
+            [&event.protocol, &event.topic, &event.user, &event.client].into_iter().flatten();
+        optional_fields
+            .chain([&event.reason, &event.detail])
+            .any(|field| field.to_lowercase().contains(&search_text))
     });
-    all.sort_by_key(|it| Reverse(it.time));
-    Ok(Listing::of(agent, all, page, missing))
+    events.sort_by_key(|event| Reverse(event.time));
+    Ok(Listing::paginate(agent, events, rows, missing_nodes))
 }
 
-/// Collects the recent drops of all nodes, except in topics that the caller may not describe. Also returns the nodes that did not answer.
-pub(crate) async fn of_visible_topics(agent: &Agent) -> (Vec<Dropped>, Vec<i32>) {
-    let answers = ask_all(agent, &NodeRequest::Drops).await;
-    let all = answers.replies.into_iter().flat_map(|(_, reply)| match reply {
-        NodeReply::Drops(of_node) => of_node,
+/// Asks all nodes which messages they have recently dropped and which requests they have rejected. Leaves out topics that the caller may not describe. Also returns the nodes that did not respond.
+pub(crate) async fn collect_visible_drops(agent: &Agent) -> (Vec<Dropped>, Vec<i32>) {
+    let responses = call_all_nodes(agent, &NodeRequest::Drops).await;
+    let events = responses.by_node.into_iter().flat_map(|(_, reply)| match reply {
+        NodeResponse::Drops(node_events) => node_events,
         _ => Vec::new(),
     });
-    let is_shown = |it: &Dropped| {
-        it.topic.as_ref().is_none_or(|it| agent.may(Action::Describe, Resource::topic(it)))
+    let is_visible = |event: &Dropped| {
+        event.topic.as_ref().is_none_or(|topic| agent.may(Action::Describe, Resource::topic(topic)))
     };
-    (all.filter(is_shown).collect(), answers.missing)
+    (events.filter(is_visible).collect(), responses.missing_nodes)
 }

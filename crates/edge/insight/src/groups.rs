@@ -14,15 +14,16 @@ use monitor::{Group, Position};
 use records::Offset;
 
 use crate::inspector::{Inspect, Inspector};
-use crate::limits::{AT_ONCE, LEADER_WAIT, STANDINGS_MAX, expiry};
+use crate::limits::{AT_ONCE, LEADER_WAIT, STANDINGS_MAX, cache_expiry};
 use crate::protocol::{
     DeliveryStatus, MessageLocation, Need, Pending, Progress, Question, Reader, RoutePlan, State,
 };
 
-pub(crate) struct Groups;
+/// Reports the consumer groups and share groups that this node coordinates to the views for operators.
+pub(crate) struct GroupInspection;
 
-/// The filters of a group that a trace names.
-const FILTERS_MAX: usize = 3;
+/// How many of a group's message filters a trace names.
+const TRACED_FILTERS_MAX: usize = 3;
 
 /// A group in one topic.
 #[derive(Clone, Copy)]
@@ -33,48 +34,57 @@ struct Subscription<'a> {
     positions: &'a [Position],
 }
 
-impl Groups {
-    /// The groups that this node coordinates. A user without permissions can cause this call, so a cache limits its CPU time.
-    async fn list(here: &Inspector) -> Arc<[Group]> {
-        let remote = &here.remote;
-        let mut cache = here.groups.lock().await;
-        let (cached, expires_at) = &mut *cache;
-        let began = remote.router.now();
-        if began >= *expires_at {
-            let (mut groups, _) = monitor::groups(remote.node(), &remote.drivers, true).await;
-            let image = remote.node().image();
-            for group in groups.iter_mut().filter(|group| !is_share(group)) {
-                add_uncommitted(&image, group);
+impl GroupInspection {
+    /// Lists the groups that this node coordinates, with their committed offsets and subscriptions. A user without permissions can cause this call, so a cache limits its CPU time.
+    async fn list_cached(inspector: &Inspector) -> Arc<[Group]> {
+        let client = &inspector.remote;
+        let mut cache = inspector.groups.lock().await;
+        let started_at = client.router.now();
+        if started_at >= cache.expires_at {
+            let with_subscriptions = true;
+            let (mut groups, _is_incomplete) =
+                monitor::groups(client.node(), &client.drivers, with_subscriptions).await;
+            let image = client.node().image();
+            for group in groups.iter_mut().filter(|group| !is_share_group(group)) {
+                add_topics_without_offsets(&image, group);
             }
-            *cached = groups.into();
-            *expires_at = expiry(began, remote.router.now());
+            cache.items = groups.into();
+            cache.expires_at = cache_expiry(started_at, client.router.now());
         }
-        cached.clone()
+        cache.items.clone()
     }
 
-    /// The groups whose members differ in a way that loses or repeats messages.
-    pub(crate) async fn mixed(here: &Inspector) -> Vec<(String, String)> {
-        let groups = Groups::list(here).await;
-        let harmed =
-            groups.iter().filter(|it| it.interests.mixture != Some(SubscriptionMismatch::Topics));
-        let all = harmed.filter_map(|it| Some((it.name.to_string(), warning(it)?.to_owned())));
-        all.take(STANDINGS_MAX).collect()
+    /// Lists the groups whose members' subscriptions differ in a way that loses or repeats messages. Returns each group's name and a description.
+    pub(crate) async fn with_mismatched_subscriptions(
+        inspector: &Inspector,
+    ) -> Vec<(String, String)> {
+        let groups = GroupInspection::list_cached(inspector).await;
+        // Different topics alone do no harm if the assignor knows about them.
+        let affected_groups = groups
+            .iter()
+            .filter(|group| group.interests.mixture != Some(SubscriptionMismatch::Topics));
+        let warnings = affected_groups.filter_map(|group| {
+            Some((group.name.to_string(), describe_subscription_mismatch(group)?.to_owned()))
+        });
+        warnings.take(STANDINGS_MAX).collect()
     }
 }
 
-/// Adds the topics that the members subscribe to, and in which the group has no offset yet.
-fn add_uncommitted(image: &Image, group: &mut Group) {
-    let known = BTreeSet::from_iter(group.topics.iter().map(|(topic, _)| topic.clone()));
-    let is_new = |it: &&Arc<str>| {
-        !known.contains(*it) && !it.starts_with(RETRY_PREFIX) && image.topic(it).is_some()
+/// Adds to `group.topics` the existing topics that the members subscribe to, but in which the group has no committed offset yet. Leaves out RocketMQ's retry topics.
+fn add_topics_without_offsets(image: &Image, group: &mut Group) {
+    let committed_topics = BTreeSet::from_iter(group.topics.iter().map(|(topic, _)| topic.clone()));
+    let is_new = |topic: &&Arc<str>| {
+        !committed_topics.contains(*topic)
+            && !topic.starts_with(RETRY_PREFIX)
+            && image.topic(topic).is_some()
     };
-    group
-        .topics
-        .extend(group.interests.topics.iter().filter(is_new).map(|it| (it.clone(), Vec::new())));
+    group.topics.extend(
+        group.interests.topics.iter().filter(is_new).map(|topic| (topic.clone(), Vec::new())),
+    );
 }
 
 /// Describes how the members of a group differ in protocol, filter or topics. `None` if they agree.
-fn warning(group: &Group) -> Option<&'static str> {
+fn describe_subscription_mismatch(group: &Group) -> Option<&'static str> {
     Some(match group.interests.mixture? {
         SubscriptionMismatch::Protocols => {
             "RocketMQ 5 clients use the same group name, and get each message a second time"
@@ -89,49 +99,65 @@ fn warning(group: &Group) -> Option<&'static str> {
     })
 }
 
-impl Inspect for Groups {
-    fn readers<'a>(&'a self, here: &'a Inspector, _: bool) -> BoxFuture<'a, Vec<Reader>> {
+impl Inspect for GroupInspection {
+    /// Reports the backlog of each group of this node in each of its topics. For a consumer group, that is the lag behind its committed offsets. For a share group, the partition leaders count the unacknowledged records.
+    fn readers<'a>(&'a self, inspector: &'a Inspector, _: bool) -> BoxFuture<'a, Vec<Reader>> {
         Box::pin(async move {
-            let node = here.remote.node();
-            let image = here.remote.node().image();
-            let groups = Groups::list(here).await;
-            let (with_queues, with_offsets): (Vec<_>, Vec<_>) =
-                subscriptions(&groups).partition(|it| is_share(it.group));
-            let all_places = with_offsets
+            let node = inspector.remote.node();
+            let image = inspector.remote.node().image();
+            let groups = GroupInspection::list_cached(inspector).await;
+            let (share_subscriptions, consumer_subscriptions): (Vec<_>, Vec<_>) =
+                subscriptions_of(&groups)
+                    .partition(|subscription| is_share_group(subscription.group));
+            let positions = consumer_subscriptions
                 .iter()
-                .flat_map(|it| committed_offsets(&image, *it).chain(uncommitted(&image, *it)))
+                .flat_map(|subscription| {
+                    committed_offsets(&image, *subscription)
+                        .chain(uncommitted_partitions(&image, *subscription))
+                })
                 .collect();
-            let heads = here.heads(all_places).await;
+            let lags = inspector.fetch_lags(positions).await;
 
-            let counting =
-                Vec::from_iter(with_queues.into_iter().map(|it| count_queues(here, &image, it)));
-            let mut readers: Vec<_> = stream::iter(counting).buffered(AT_ONCE).collect().await;
+            let share_backlogs = Vec::from_iter(
+                share_subscriptions
+                    .into_iter()
+                    .map(|subscription| share_group_backlog(inspector, &image, subscription)),
+            );
+            let mut readers: Vec<_> =
+                stream::iter(share_backlogs).buffered(AT_ONCE).collect().await;
 
-            readers.extend(with_offsets.into_iter().map(|subscription| {
-                let mut reader = reader(node, subscription.group, Some(subscription.topic));
+            readers.extend(consumer_subscriptions.into_iter().map(|subscription| {
+                let mut reader =
+                    new_group_backlog(node, subscription.group, Some(subscription.topic));
                 let backlog = &mut reader.backlog;
-                let own = Vec::from_iter(
-                    committed_offsets(&image, subscription).map(|place| heads.get(&place)),
+                // `None` for a partition whose leader did not respond.
+                let partition_lags = Vec::from_iter(
+                    committed_offsets(&image, subscription).map(|position| lags.get(&position)),
                 );
 
-                // Members that never commit keep their positions to themselves.
-                let sum: Option<i64> = own.iter().map(|head| Some((*head)?.offsets)).sum();
-                backlog.waiting = if subscription.positions.is_empty() { None } else { sum };
-                backlog.oldest = own.iter().flatten().filter_map(|head| head.timestamp).min();
-                backlog.estimated = own.iter().flatten().any(|head| head.has_gaps);
-                backlog.behind_transaction = own.iter().flatten().any(|head| head.is_held_up);
+                let total_lag: Option<i64> =
+                    partition_lags.iter().map(|lag| Some((*lag)?.message_count)).sum();
+                // If the members never commit, the broker cannot know their lag.
+                backlog.waiting = if subscription.positions.is_empty() { None } else { total_lag };
+                backlog.oldest =
+                    partition_lags.iter().flatten().filter_map(|lag| lag.first_timestamp).min();
+                backlog.estimated = partition_lags.iter().flatten().any(|lag| lag.is_estimate);
+                backlog.behind_transaction =
+                    partition_lags.iter().flatten().any(|lag| lag.is_behind_transaction);
 
-                for head in uncommitted(&image, subscription).filter_map(|place| heads.get(&place))
+                // A partition without a committed offset counts in full, which may be too much.
+                for lag in uncommitted_partitions(&image, subscription)
+                    .filter_map(|position| lags.get(&position))
                 {
-                    backlog.waiting = backlog.waiting.map(|sum| sum + head.offsets);
-                    backlog.estimated |= head.offsets > 0;
+                    backlog.waiting = backlog.waiting.map(|sum| sum + lag.message_count);
+                    backlog.estimated |= lag.message_count > 0;
                 }
                 reader
             }));
 
-            readers.extend(groups.iter().filter(|it| it.topics.is_empty()).map(|group| {
-                let mut reader = reader(node, group, None);
-                // The group has committed nothing, or its offsets are missing.
+            readers.extend(groups.iter().filter(|group| group.topics.is_empty()).map(|group| {
+                let mut reader = new_group_backlog(node, group, None);
+                // The group has committed nothing, or its offsets are missing. So its lag is unknown if it has members.
                 reader.backlog.waiting = (group.members == 0).then_some(0);
                 reader
             }));
@@ -139,74 +165,90 @@ impl Inspect for Groups {
         })
     }
 
+    /// Reports whether each group of this node that consumes the message's topic has finished with that message.
     fn standings<'a>(
         &'a self,
-        here: &'a Inspector,
+        inspector: &'a Inspector,
         location: &'a MessageLocation,
     ) -> BoxFuture<'a, Vec<DeliveryStatus>> {
         Box::pin(async move {
-            let groups = Groups::list(here).await;
-            let own =
-                subscriptions(&groups).filter(|it| *it.topic == location.topic).take(STANDINGS_MAX);
-            stream::iter(Vec::from_iter(own.map(|it| standing(here, it, location))))
-                .buffered(AT_ONCE)
-                .collect()
-                .await
+            let groups = GroupInspection::list_cached(inspector).await;
+            let topic_subscriptions = subscriptions_of(&groups)
+                .filter(|subscription| *subscription.topic == location.topic)
+                .take(STANDINGS_MAX);
+            stream::iter(Vec::from_iter(
+                topic_subscriptions
+                    .map(|subscription| delivery_status(inspector, subscription, location)),
+            ))
+            .buffered(AT_ONCE)
+            .collect()
+            .await
         })
     }
 
-    fn pending<'a>(&'a self, here: &'a Inspector, name: &'a str) -> BoxFuture<'a, Vec<Pending>> {
+    /// Reports how far the group `name` has come in each partition where it has an offset.
+    fn pending<'a>(
+        &'a self,
+        inspector: &'a Inspector,
+        name: &'a str,
+    ) -> BoxFuture<'a, Vec<Pending>> {
         Box::pin(async move {
-            let node = here.remote.node();
-            let image = here.remote.node().image();
-            let groups = Groups::list(here).await;
-            let own = subscriptions(&groups).filter(|it| *it.group.name == *name);
-            let pending = |subscription: Subscription<'_>, partition, offset| {
+            let node = inspector.remote.node();
+            let image = inspector.remote.node().image();
+            let groups = GroupInspection::list_cached(inspector).await;
+            let group_subscriptions =
+                subscriptions_of(&groups).filter(|subscription| *subscription.group.name == *name);
+            let partition_progress = |subscription: Subscription<'_>, partition, offset| {
                 let Subscription { group, topic, .. } = subscription;
-                let progress = if is_share(group) {
+                // A share group tracks single records, in a queue at the partition leader.
+                let progress = if is_share_group(group) {
                     Progress::Queue(name.to_owned())
                 } else {
                     Progress::Cursor(offset, Vec::new())
                 };
                 Pending {
-                    reader: reader(node, group, Some(topic)),
+                    reader: new_group_backlog(node, group, Some(topic)),
                     partition,
                     progress,
                     selector: Vec::new(),
                 }
             };
-            own.flat_map(|subscription| {
-                committed_offsets(&image, subscription)
-                    .map(move |(partition, offset)| pending(subscription, partition, offset))
-            })
-            .collect()
+            group_subscriptions
+                .flat_map(|subscription| {
+                    committed_offsets(&image, subscription).map(move |(partition, offset)| {
+                        partition_progress(subscription, partition, offset)
+                    })
+                })
+                .collect()
         })
     }
 
-    fn route(&self, agent: &Agent, question: &Question) -> Option<Result<RoutePlan>> {
-        matches!(&*question.protocol, "kafka" | "rocketmq" | "remoting" | "http").then(|| {
+    /// Explains where a message would go, for the protocols whose producers name the topic directly. Returns `None` for the other protocols.
+    fn route(&self, agent: &Agent, query: &Question) -> Option<Result<RoutePlan>> {
+        matches!(&*query.protocol, "kafka" | "rocketmq" | "remoting" | "http").then(|| {
             let topic =
-                question.to.as_deref().ok_or_else(|| Kind::Invalid.because("Name the topic."))?;
+                query.to.as_deref().ok_or_else(|| Kind::Invalid.because("Name the topic."))?;
             agent.require(Action::Describe, Resource::topic(topic))?;
             Ok(RoutePlan {
                 steps: Vec::new(),
-                topics: vec![(topic.into(), question.key.clone().map(Into::into))],
+                topics: vec![(topic.into(), query.key.clone().map(Into::into))],
             })
         })
     }
 }
 
-fn is_share(group: &Group) -> bool {
+fn is_share_group(group: &Group) -> bool {
     group.kind == "share"
 }
 
-fn subscriptions(groups: &[Group]) -> impl Iterator<Item = Subscription<'_>> {
+/// Each pair of a group and one of its topics.
+fn subscriptions_of(groups: &[Group]) -> impl Iterator<Item = Subscription<'_>> {
     groups.iter().flat_map(|group| {
         group.topics.iter().map(move |(topic, positions)| Subscription { group, topic, positions })
     })
 }
 
-/// The partitions in which a subscription has an offset, each with that offset.
+/// The partitions in which a group has committed an offset for one topic, each with that offset. Empty if the topic no longer exists.
 fn committed_offsets<'a>(
     image: &'a Image,
     subscription: Subscription<'a>,
@@ -217,111 +259,125 @@ fn committed_offsets<'a>(
     })
 }
 
-/// The starts of the partitions without a committed offset, if a group with members has committed in only some partitions.
-/// The members read those too, and the broker does not know where they have begun.
-fn uncommitted<'a>(
+/// Returns offset 0 for each partition without a committed offset, if a group with members has committed in only some partitions of the topic. The members read the others too, and the broker does not know where they have begun.
+fn uncommitted_partitions<'a>(
     image: &'a Image,
     subscription: Subscription<'a>,
 ) -> impl Iterator<Item = (PartitionId, i64)> {
     let Subscription { group, topic, positions } = subscription;
     let topic = image.topic(topic).filter(|topic| {
-        group.members > 0 && (1..topic.partitions.len()).contains(&positions.len())
+        let is_partly_committed = !positions.is_empty() && positions.len() < topic.partitions.len();
+        group.members > 0 && is_partly_committed
     });
     topic.into_iter().flat_map(move |topic| {
-        let known = BTreeSet::from_iter(positions.iter().map(|it| it.partition));
-        let others = (0..).take(topic.partitions.len()).filter(move |it| !known.contains(it));
-        others.map(|it| (PartitionId::of(topic, it), 0))
+        let committed = BTreeSet::from_iter(positions.iter().map(|position| position.partition));
+        let other_indexes =
+            (0..).take(topic.partitions.len()).filter(move |index| !committed.contains(index));
+        other_indexes.map(|index| (PartitionId::of(topic, index), 0))
     })
 }
 
-/// Describes a group as a reader, without the counts of its backlog.
-fn reader(node: &Node, group: &Group, topic: Option<&str>) -> Reader {
+/// Creates the backlog entry of a group in one topic, with its member count and its dead-letter topic. The message counts are left for the calling code to fill in.
+fn new_group_backlog(node: &Node, group: &Group, topic: Option<&str>) -> Reader {
     let mut reader = Reader::new(
-        if is_share(group) { "share-group" } else { "group" },
+        if is_share_group(group) { "share-group" } else { "group" },
         &group.name,
         topic,
         Need::Group,
     );
 
     reader.backlog.consumers = Some(group.members);
-    reader.backlog.warning = warning(group).map(str::to_owned);
-    let own =
+    reader.backlog.warning = describe_subscription_mismatch(group).map(str::to_owned);
+    let configured_topic =
         node.group_settings(&group.name).queue.dead_letter_topic.as_deref().map(str::to_owned);
-    let dead_letter_topic = own.unwrap_or_else(|| node.config().dead_letter_topic_of(&group.name));
+    let dead_letter_topic =
+        configured_topic.unwrap_or_else(|| node.config().dead_letter_topic_of(&group.name));
     if node.image().topic(&dead_letter_topic).is_some() {
         reader.letter_topics.push(dead_letter_topic);
     }
     reader
 }
 
-/// Describes a share group as a reader of one topic, with the backlog that the leaders count.
-async fn count_queues(here: &Inspector, image: &Image, subscription: Subscription<'_>) -> Reader {
+/// Builds the backlog of a share group in one topic, from the counts of the partition leaders. The totals are unknown if a leader does not respond in time.
+async fn share_group_backlog(
+    inspector: &Inspector,
+    image: &Image,
+    subscription: Subscription<'_>,
+) -> Reader {
     let Subscription { group, topic, positions } = subscription;
-    let mut reader = reader(here.remote.node(), group, Some(topic));
-    let known = positions
-        .iter()
-        .filter_map(|it| Some(((topic.clone(), it.partition), (Offset(it.offset), it.lag?))));
-    let counting = here.remote.drivers.queues.count_queues(&group.name, known.collect());
+    let mut reader = new_group_backlog(inspector.remote.node(), group, Some(topic));
+    let stored_progress = positions.iter().filter_map(|position| {
+        Some(((topic.clone(), position.partition), (Offset(position.offset), position.lag?)))
+    });
+    let counting =
+        inspector.remote.drivers.queues.count_queues(&group.name, stored_progress.collect());
     let counts = timeout(LEADER_WAIT, counting).await.unwrap_or_default();
 
     let backlog = &mut reader.backlog;
-    let is_whole = counts.len() == positions.len();
-    backlog.waiting = is_whole.then(|| counts.values().map(|it| it.ready + it.retrying).sum());
-    backlog.in_flight = is_whole.then(|| counts.values().map(|it| it.held).sum());
-    backlog.delayed = counts.values().map(|it| it.delayed).sum();
-    backlog.estimated = counts.values().any(|it| it.is_estimate);
+    let is_complete = counts.len() == positions.len();
+    backlog.waiting =
+        is_complete.then(|| counts.values().map(|stats| stats.ready + stats.retrying).sum());
+    backlog.in_flight = is_complete.then(|| counts.values().map(|stats| stats.held).sum());
+    backlog.delayed = counts.values().map(|stats| stats.delayed).sum();
+    backlog.estimated = counts.values().any(|stats| stats.is_estimate);
 
-    let is_open = |number| {
-        counts.get(&(topic.clone(), number)).is_some_and(|it| it.ready + it.retrying + it.held > 0)
+    let has_backlog = |partition_index| {
+        counts
+            .get(&(topic.clone(), partition_index))
+            .is_some_and(|stats| stats.ready + stats.retrying + stats.held > 0)
     };
     reader.heads = committed_offsets(image, subscription)
-        .filter(|(partition, _)| is_open(partition.number))
+        .filter(|(partition, _)| has_backlog(partition.number))
         .collect();
     reader
 }
 
-/// The state of a message for a group, with a note about each of the group's filters.
-async fn standing(
-    here: &Inspector,
+/// Tells whether a group has finished with a message. The broker does not evaluate the group's RocketMQ filters here, so the detail text only names them.
+async fn delivery_status(
+    inspector: &Inspector,
     subscription: Subscription<'_>,
     location: &MessageLocation,
 ) -> DeliveryStatus {
-    let mut standing = standing_by_progress(here, subscription, location).await;
+    let mut status = delivery_status_by_progress(inspector, subscription, location).await;
+    // An empty filter and `*` let every message pass.
     let filters =
         subscription.group.interests.filters.iter().filter(|(topic, text)| {
             topic == subscription.topic && !matches!(text.trim(), "" | "*")
         });
 
-    for (_, text) in filters.take(FILTERS_MAX) {
-        let separator = if standing.detail.is_empty() { "" } else { "; " };
-        standing.detail = format!(
+    for (_, text) in filters.take(TRACED_FILTERS_MAX) {
+        let separator = if status.detail.is_empty() { "" } else { "; " };
+        status.detail = format!(
             "{}{separator}it takes only what passes the filter '{text:.200}'",
-            standing.detail
+            status.detail
         );
     }
-    standing
+    status
 }
 
-/// The state of a message according to a group's queue or committed offset, whatever its filters.
-async fn standing_by_progress(
-    here: &Inspector,
+/// Tells whether a group has finished with a message, ignoring its filters. A consumer group's committed offset decides that. For a share group, the partition leader knows each record's state.
+async fn delivery_status_by_progress(
+    inspector: &Inspector,
     subscription: Subscription<'_>,
     location: &MessageLocation,
 ) -> DeliveryStatus {
     let Subscription { group, topic, positions } = subscription;
-    let reader = reader(here.remote.node(), group, Some(topic));
-    if is_share(group) {
-        let standing = here.in_queue(reader, &group.name, location).await;
+    let reader = new_group_backlog(inspector.remote.node(), group, Some(topic));
+    if is_share_group(group) {
+        let status = inspector.in_queue(reader, &group.name, location).await;
         // A numeric holder is the token of a lease, which does not identify a consumer.
         return DeliveryStatus {
-            holder: standing.holder.filter(|it| it.parse::<i64>().is_err()),
-            ..standing
+            holder: status.holder.filter(|holder| holder.parse::<i64>().is_err()),
+            ..status
         };
     }
 
-    let committed =
-        positions.iter().find(|it| it.partition == location.partition.number).map(|it| it.offset);
+    let committed = positions
+        .iter()
+        .find(|position| position.partition == location.partition.number)
+        .map(|position| position.offset);
     match (committed, location.offset) {
+        // A message without an offset is hypothetical: the caller asks who would get it.
         (_, None) => DeliveryStatus::new(reader, State::Waiting, ""),
         (None, _) => DeliveryStatus::new(
             reader,

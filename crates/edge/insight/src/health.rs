@@ -18,7 +18,7 @@ use gateway::{Agent, Result};
 use monitor::Survey;
 use serde::Serialize;
 
-use self::assess::{CHECKS, Evidence, assess};
+use self::assess::{CheckInput, HEALTH_CHECKS, run_checks};
 use self::findings::Findings;
 pub use self::findings::{Finding, Severity};
 pub use self::stopping::{
@@ -44,72 +44,85 @@ pub struct Health {
 
 impl Health {
     fn new(mut findings: Findings, checks: Vec<&'static str>, passed: Vec<&'static str>) -> Health {
-        Health { status: findings.sort_for_status(), checks, passed, findings: findings.all }
+        Health { status: findings.sort_and_get_status(), checks, passed, findings: findings.all }
     }
 
-    /// The health as a node knows it that [cannot judge](broker::Condition::can_judge) its cluster.
+    /// Builds the health report of a node that cannot assess its cluster, for example because it has lost the quorum. It lists only the `problems` that the node sees itself, and is always critical.
     #[must_use]
+    #[deprecated = "RN:pub:662410:of_condition:from_node_problems"]
     pub fn of_condition(problems: Vec<broker::Problem>) -> Health {
         let findings = Findings { all: problems.into_iter().map(Finding::from).collect() };
-        Health { status: "critical", ..Health::new(findings, vec![CHECKS[0].name], Vec::new()) }
+        Health {
+            status: "critical",
+            ..Health::new(findings, vec![HEALTH_CHECKS[0].name], Vec::new())
+        }
     }
 }
 
-/// Runs all health checks.
+/// Runs all health checks of the cluster, including the costly one for AMQP queues without consumers.
 #[env::boxed]
+#[deprecated = "RN:pub:5388856:show:check"]
 pub async fn show(agent: &Agent) -> Result<Health> {
-    let health = without_queues(agent).await?;
-    if health.checks.len() < CHECKS.len() {
+    let health = check_except_queues(agent).await?;
+    // Some checks were skipped, because this node cannot assess its cluster. The same goes for the queues.
+    if health.checks.len() < HEALTH_CHECKS.len() {
         return Ok(health);
     }
 
     let Health { mut checks, mut passed, findings, .. } = health;
     let mut findings = Findings { all: findings };
-    let idle = queues::idle(agent).await;
+    let idle_queues = queues::find_idle_queues(agent).await;
     checks.push(QUEUES_CHECK);
-    if idle.is_complete && idle.summaries.is_empty() {
+    if idle_queues.is_complete && idle_queues.summaries.is_empty() {
         passed.push(QUEUES_CHECK);
     }
-    for summary in idle.summaries {
+    for summary in idle_queues.summaries {
         findings.add(problems::QUEUE_IDLE, summary);
     }
     Ok(Health::new(findings, checks, passed))
 }
 
-/// Like [`show`], with figures that are newer than the call. A script checks right after a change.
+/// Runs all health checks on statistics that are collected after this call. A script checks right after a change, so cached ones would mislead it.
+#[deprecated = "RN:pub:1974468:show_fresh:check_with_fresh_stats"]
 pub async fn show_fresh(agent: &Agent) -> Result<Health> {
     agent.require(Action::Describe, Resource::CLUSTER)?;
     agent.gateway().surveyor().note_change(true);
     show(agent).await
 }
 
-/// The findings that keep records from being stored or read.
+/// Runs the health checks, and returns the findings that keep records from being stored or read.
+#[deprecated = "RN:pub:9493160:critical:critical_findings"]
 pub async fn critical(agent: &Agent) -> Result<Vec<Finding>> {
-    let Health { findings, .. } = without_queues(agent).await?;
+    let Health { findings, .. } = check_except_queues(agent).await?;
     Ok(findings.into_iter().filter(|finding| finding.severity == Severity::Critical).collect())
 }
 
-/// The findings for the metrics of this node. What only another node knows is in that node's metrics.
-pub(crate) async fn of_this_node(agent: &Agent, survey: &Survey) -> Vec<Finding> {
-    let condition = agent.gateway().condition();
-    if !condition.can_judge() {
-        return Health::of_condition(condition.problems).findings;
+/// Runs the health checks for this node's metrics, without asking other nodes. What only another node knows is in that node's metrics.
+pub(crate) async fn local_findings(agent: &Agent, cluster_stats: &Survey) -> Vec<Finding> {
+    let node_health = agent.gateway().condition();
+    if !node_health.can_judge() {
+        // The metadata may be long out of date, for example without a quorum.
+        return Health::of_condition(node_health.problems).findings;
     }
-    let reports = [local::report(&agent.gateway().part::<Inspector>()).await];
-    assess(Evidence { agent, survey, reports: &reports }).0.all
+    let reports = [local::build_node_report(&agent.gateway().part::<Inspector>()).await];
+    let (findings, _passed) =
+        run_checks(CheckInput { agent, cluster_stats, node_reports: &reports });
+    findings.all
 }
 
-/// Runs all checks but that for idle queues, which is costly and only informs.
+/// Runs all health checks but the one for AMQP queues without consumers, which is costly and only informs.
 #[env::boxed]
-async fn without_queues(agent: &Agent) -> Result<Health> {
+async fn check_except_queues(agent: &Agent) -> Result<Health> {
     agent.require(Action::Describe, Resource::CLUSTER)?;
-    let condition = agent.gateway().condition();
-    if !condition.can_judge() {
-        return Ok(Health::of_condition(condition.problems));
+    let node_health = agent.gateway().condition();
+    if !node_health.can_judge() {
+        // The metadata may be long out of date, for example without a quorum, and requests would wait.
+        return Ok(Health::of_condition(node_health.problems));
     }
 
-    let (survey, reports) =
-        tokio::join!(agent.gateway().surveyor().survey(), local::reports_of_all(agent));
-    let (findings, passed) = assess(Evidence { agent, survey: &survey, reports: &reports });
-    Ok(Health::new(findings, CHECKS.map(|check| check.name).into(), passed))
+    let (cluster_stats, reports) =
+        tokio::join!(agent.gateway().surveyor().survey(), local::collect_node_reports(agent));
+    let (findings, passed) =
+        run_checks(CheckInput { agent, cluster_stats: &cluster_stats, node_reports: &reports });
+    Ok(Health::new(findings, HEALTH_CHECKS.map(|check| check.name).into(), passed))
 }

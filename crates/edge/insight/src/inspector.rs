@@ -1,4 +1,4 @@
-//! The protocols of one node, and the counts of their readers.
+//! The protocols of one node, and the backlogs of their readers.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
@@ -21,21 +21,28 @@ use tokio::sync::oneshot;
 
 use crate::limits::{
     AT_ONCE, LEADER_WAIT, SCRAPE_WAIT, SCRAPED_AGE_MAX, STANDINGS_MAX, TIMES_MAX,
-    TRANSACTION_AGE_MS, expiry,
+    TRANSACTION_AGE_MS, cache_expiry,
 };
-use crate::nodes::{Head, NodeReply, NodeRequest};
+use crate::nodes::{NodeRequest, NodeResponse, PartitionLag};
 use crate::permission::query::{PermissionQuery, Verdict};
 use crate::protocol::{
     DeliveryStatus, MessageLocation, Pending, Question, Reader, RoutePlan, ScanResult,
 };
 
-/// What a protocol shows of itself. All methods but `route` act with a node's rights, and speak only of readers whose state this
-/// node holds.
+/// What a protocol reports to the views for operators. A reader is one of its consumer groups, queues or sessions.
+///
+/// All methods but `plan_route` act with a node's permissions, and cover only readers whose state this node holds.
 pub trait Inspect: Send + Sync {
-    /// Lists the protocol's readers (groups, queues, sessions). Without `all`, leaves out those that are too numerous for metrics.
-    fn readers<'a>(&'a self, here: &'a Inspector, all: bool) -> BoxFuture<'a, Vec<Reader>>;
+    /// Lists the backlogs of the protocol's readers. Without `include_all`, leaves out those that are too numerous for metrics.
+    #[deprecated = "RN:pub:400474:readers:reader_backlogs"]
+    fn readers<'a>(
+        &'a self,
+        inspector: &'a Inspector,
+        include_all: bool,
+    ) -> BoxFuture<'a, Vec<Reader>>;
 
-    /// The state of a message for each reader that it is for.
+    /// The delivery state of a message for each reader (group, queue or session) that consumes it.
+    #[deprecated = "RN:pub:1602539:standings:delivery_statuses"]
     fn standings<'a>(
         &'a self,
         _: &'a Inspector,
@@ -45,187 +52,254 @@ pub trait Inspect: Send + Sync {
     }
 
     /// The progress, in each partition, of the readers with this name.
+    #[deprecated = "RN:pub:7920321:pending:reader_progress"]
     fn pending<'a>(&'a self, _: &'a Inspector, _name: &'a str) -> BoxFuture<'a, Vec<Pending>> {
         Box::pin(async { Vec::new() })
     }
 
-    /// Which records of a partition that this node leads are for a reader. `None` if all are, or if the reader is another protocol's.
+    /// The filter that tells which records of a partition are meant for a reader. `None` if all are, or if the reader is another protocol's.
+    #[deprecated = "RN:pub:1939852:selects:record_filter"]
     fn selects<'a>(&self, _: &'a Pending) -> Option<Selector<'a>> {
         None
     }
 
     /// The names of its mirrors that keep failing to copy a partition of this node.
+    #[deprecated = "RN:pub:1684571:stalled:stalled_mirrors"]
     fn stalled(&self) -> Vec<String> {
         Vec::new()
     }
 
     /// The names of its mirrors that keep failing to follow topics, groups, ACLs or schemas.
+    #[deprecated = "RN:pub:4012033:incomplete:incomplete_mirrors"]
     fn incomplete(&self) -> Vec<String> {
         Vec::new()
     }
 
     /// Explains where the protocol would send a message, as far as the caller may see. `None` if the message is for another protocol.
+    #[deprecated = "RN:pub:7023100:route:plan_route"]
     fn route(&self, _: &Agent, _: &Question) -> Option<Result<RoutePlan>> {
         None
     }
 
-    /// Decides about a request with the code that decides about real ones. `None` if the resource
-    /// is not one of this protocol.
+    /// Authorizes a hypothetical request with the same code as real ones. `None` if the resource is not one of this protocol.
     fn authorize(&self, _: &Gateway, _: &PermissionQuery) -> Option<Verdict> {
         None
     }
 }
 
-/// Whether a record is for a reader.
+/// Whether a record is meant for a reader.
+#[deprecated = "RN:pub:4842192:Selector:RecordFilter"]
 pub type Selector<'a> = Box<dyn Fn(&records::Record<'_>) -> bool + Send + Sync + 'a>;
 
-/// Answers the requests of the views on one node, by asking its protocols.
+/// Serves the requests of the views for operators on one node, by asking its protocols.
 pub struct Inspector {
     /// This node, and the router to the others.
+    #[deprecated = "RN:pub:6105060:remote:internal_client"]
     pub remote: Arc<Remote>,
     pub(crate) connections: Arc<Connections>,
     pub(crate) cluster: Arc<broker::Cluster>,
     pub(crate) protocols: RwLock<Vec<Arc<dyn Inspect>>>,
-    /// The last list of the groups, with its expiry. The task that refreshes it holds the lock.
-    pub(crate) groups: tokio::sync::Mutex<(Arc<[monitor::Group]>, Duration)>,
-    /// Caches the count for metrics and the count of all readers, each with its expiry. The task that counts holds the lock.
-    counted: [tokio::sync::Mutex<(Arc<[Reader]>, Duration)>; 2],
-    /// The last finished count without the numerous readers, and its time.
-    finished: Mutex<(Arc<[Reader]>, Duration)>,
-    times: Mutex<HashMap<(PartitionId, i64), FirstMessage>>,
+    /// The groups that this node coordinates. The task that refreshes them holds the lock.
+    pub(crate) groups: tokio::sync::Mutex<Cached<monitor::Group>>,
+    /// The backlogs of [`ReaderScope::All`]. The task that counts them holds the lock.
+    all_backlogs: tokio::sync::Mutex<Cached<Reader>>,
+    /// The same for [`ReaderScope::Metrics`].
+    metrics_backlogs: tokio::sync::Mutex<Cached<Reader>>,
+    /// The last finished count for metrics, and its time. It can be read while the next count runs.
+    last_metrics_backlogs: Mutex<(Arc<[Reader]>, Duration)>,
+    /// The first message at or after each partition and offset that was looked up.
+    first_message_cache: Mutex<HashMap<(PartitionId, i64), FirstMessage>>,
+}
+
+/// A list that is used again until it expires.
+pub(crate) struct Cached<T> {
+    pub items: Arc<[T]>,
+    pub expires_at: Duration,
+}
+
+impl<T> Default for Cached<T> {
+    fn default() -> Cached<T> {
+        Cached { items: Arc::default(), expires_at: Duration::ZERO }
+    }
+}
+
+/// Which readers (groups, queues and sessions) have their backlog counted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ReaderScope {
+    All,
+    /// Leaves out those that are too numerous for metrics.
+    Metrics,
 }
 
 /// The first message from an offset on.
 #[derive(Clone, Copy)]
 enum FirstMessage {
     /// The message has this timestamp.
-    At(i64),
+    Timestamp(i64),
     /// Up to this offset, there are only markers of transactions, or hidden records.
     NoneBefore(Offset),
 }
 
 impl Inspector {
     pub(crate) fn new(gateway: &Gateway) -> Inspector {
-        let remote = gateway.remote().clone();
+        let internal_client = gateway.remote().clone();
         let connections = gateway.connections().clone();
         Inspector {
-            remote,
+            remote: internal_client,
             connections,
             cluster: gateway.cluster().clone(),
             protocols: Default::default(),
             groups: Default::default(),
-            counted: Default::default(),
-            finished: Default::default(),
-            times: Default::default(),
+            all_backlogs: Default::default(),
+            metrics_backlogs: Default::default(),
+            last_metrics_backlogs: Default::default(),
+            first_message_cache: Default::default(),
         }
     }
 
-    /// Counts the backlogs of this node's readers, or returns a cached count. Without `all`, leaves out those too numerous for metrics.
+    /// Returns the backlogs of the groups, queues and sessions whose state this node holds. Counts them anew if the cache has expired.
     ///
-    /// Returns `None` if the node stops. The count goes on if the caller leaves.
-    pub(crate) async fn readers(self: &Arc<Inspector>, all: bool) -> Option<Arc<[Reader]>> {
-        let here = self.clone();
-        let (done, counted) = oneshot::channel();
+    /// The count runs in a task of its own, so that it fills the cache even if the caller gives up. Returns `None` if the node stops.
+    pub(crate) async fn cached_backlogs(
+        self: &Arc<Inspector>,
+        scope: ReaderScope,
+    ) -> Option<Arc<[Reader]>> {
+        let inspector = self.clone();
+        let (sender, receiver) = oneshot::channel();
         self.remote.spawn(async move {
-            let mut last = here.counted[usize::from(all)].lock().await;
-            let began = here.remote.router.now();
-            if began >= last.1 && !done.is_closed() {
-                let readers = here.count(all).await;
-                let now = here.remote.router.now();
-                *last = (readers.into(), expiry(began, now));
-                if !all {
-                    *here.finished.lock() = (last.0.clone(), now);
+            let cache = match scope {
+                ReaderScope::All => &inspector.all_backlogs,
+                ReaderScope::Metrics => &inspector.metrics_backlogs,
+            };
+            let mut cache = cache.lock().await;
+            let started_at = inspector.remote.router.now();
+            // A caller that gave up while this task waited for the lock starts no new count.
+            if started_at >= cache.expires_at && !sender.is_closed() {
+                let backlogs = inspector.count_backlogs(scope).await;
+                let now = inspector.remote.router.now();
+                *cache =
+                    Cached { items: backlogs.into(), expires_at: cache_expiry(started_at, now) };
+                if scope == ReaderScope::Metrics {
+                    *inspector.last_metrics_backlogs.lock() = (cache.items.clone(), now);
                 }
             }
-            _ = done.send(last.0.clone());
+            _ = sender.send(cache.items.clone());
         });
-        counted.await.ok()
+        receiver.await.ok()
     }
 
-    /// The readers for metrics. If counting takes too long, returns the previous count, provided that it is recent.
-    pub(crate) async fn scraped(self: &Arc<Inspector>) -> Arc<[Reader]> {
-        timeout(SCRAPE_WAIT, self.readers(false)).await.flatten().unwrap_or_else(|| {
-            let (readers, at) = self.finished.lock().clone();
-            if self.remote.router.now() < at + SCRAPED_AGE_MAX { readers } else { Arc::default() }
-        })
+    /// Returns this node's backlogs for a scrape of the metrics. If counting takes too long, returns the previous count, or nothing if that is too old.
+    pub(crate) async fn backlogs_for_metrics(self: &Arc<Inspector>) -> Arc<[Reader]> {
+        timeout(SCRAPE_WAIT, self.cached_backlogs(ReaderScope::Metrics))
+            .await
+            .flatten()
+            .unwrap_or_else(|| {
+                let (backlogs, counted_at) = self.last_metrics_backlogs.lock().clone();
+                if self.remote.router.now() < counted_at + SCRAPED_AGE_MAX {
+                    backlogs
+                } else {
+                    Arc::default()
+                }
+            })
     }
 
-    /// Collects the readers of all protocols, and asks the leaders for the timestamp of each reader's oldest message.
-    async fn count(&self, all: bool) -> Vec<Reader> {
-        // Another node may have announced that it has taken over some of these readers.
+    /// Collects the backlogs of all protocols' readers (groups, queues and sessions) on this node. Asks the partition leaders for the timestamp of each one's oldest message.
+    async fn count_backlogs(&self, scope: ReaderScope) -> Vec<Reader> {
+        // Waits for the newest metadata, because another node may have taken over some of these readers.
         self.remote.node().quorum.announced_image().await;
         let protocols = self.protocols.read().clone();
-        let counting = Vec::from_iter(protocols.iter().map(|it| it.readers(self, all)));
+        let include_all = scope == ReaderScope::All;
+        let counting =
+            Vec::from_iter(protocols.iter().map(|protocol| protocol.readers(self, include_all)));
         let mut readers = Vec::from_iter(join_all(counting).await.into_iter().flatten());
-        let heads = self.heads(readers.iter().flat_map(|it| &it.heads).copied().collect()).await;
-        for Reader { backlog, heads: own, .. } in &mut readers {
-            backlog.behind_transaction |=
-                own.iter().any(|it| heads.get(it).is_some_and(|it| it.is_held_up));
-            let times = std::mem::take(own).into_iter().filter_map(|it| heads.get(&it)?.timestamp);
-            backlog.oldest = times.chain(backlog.oldest).min();
+        let lags = self
+            .fetch_lags(readers.iter().flat_map(|reader| &reader.heads).copied().collect())
+            .await;
+        for Reader { backlog, heads: positions, .. } in &mut readers {
+            backlog.behind_transaction |= positions
+                .iter()
+                .any(|position| lags.get(position).is_some_and(|lag| lag.is_behind_transaction));
+            let timestamps = std::mem::take(positions)
+                .into_iter()
+                .filter_map(|position| lags.get(&position)?.first_timestamp);
+            backlog.oldest = timestamps.chain(backlog.oldest).min();
         }
         readers
     }
 
-    /// Asks all protocols on this node for the state of a message at each of their readers.
-    pub(crate) async fn standings(&self, location: &MessageLocation) -> Vec<DeliveryStatus> {
+    /// Asks all protocols on this node for the delivery state of a message in each of their groups, queues and sessions.
+    pub(crate) async fn delivery_statuses(
+        &self,
+        location: &MessageLocation,
+    ) -> Vec<DeliveryStatus> {
+        // Waits for the newest metadata, because another node may have taken over some of them.
         self.remote.node().quorum.announced_image().await;
         let protocols = self.protocols.read().clone();
-        let asking = Vec::from_iter(protocols.iter().map(|it| it.standings(self, location)));
-        join_all(asking)
+        let queries =
+            Vec::from_iter(protocols.iter().map(|protocol| protocol.standings(self, location)));
+        join_all(queries)
             .await
             .into_iter()
-            .flat_map(|it| it.into_iter().take(STANDINGS_MAX))
+            .flat_map(|statuses| statuses.into_iter().take(STANDINGS_MAX))
             .collect()
     }
 
-    /// Asks the leaders what follows each of these offsets in its partition. Leaves out the offsets whose leader does not answer.
-    pub(crate) async fn heads(
+    /// Asks the partition leaders how many messages follow each of these positions (a partition and an offset), with one request for each leader. Leaves out a position whose leader does not respond.
+    pub(crate) async fn fetch_lags(
         &self,
-        mut places: Vec<(PartitionId, i64)>,
-    ) -> HashMap<(PartitionId, i64), Head> {
+        mut positions: Vec<(PartitionId, i64)>,
+    ) -> HashMap<(PartitionId, i64), PartitionLag> {
         let image = self.remote.node().image();
         let mut by_leader = BTreeMap::<_, Vec<_>>::new();
-        places.sort_unstable();
-        places.dedup();
-        for place in places {
-            if let Some(leader) = place.0.in_image(&image).and_then(|it| it.leader) {
-                by_leader.entry(leader).or_default().push(place);
+        positions.sort_unstable();
+        positions.dedup();
+        for position in positions {
+            let (partition, _) = position;
+            if let Some(leader) = partition.in_image(&image).and_then(|state| state.leader) {
+                by_leader.entry(leader).or_default().push(position);
             }
         }
 
-        let asking = by_leader.into_iter().map(|(leader, places)| async move {
-            let ask = NodeRequest::Heads(places.clone());
-            match self.remote.router.at_node(leader, &ask, LEADER_WAIT).await {
-                Ok(NodeReply::Heads(heads)) => Vec::from_iter(places.into_iter().zip(heads)),
+        let calls = by_leader.into_iter().map(|(leader, positions)| async move {
+            let request = NodeRequest::Lags(positions.clone());
+            match self.remote.router.at_node(leader, &request, LEADER_WAIT).await {
+                Ok(NodeResponse::Lags(lags)) => Vec::from_iter(positions.into_iter().zip(lags)),
                 _ => Vec::new(),
             }
         });
-        let found = join_all(Vec::from_iter(asking)).await.into_iter().flatten();
-        found.filter_map(|(place, head)| Some((place, head?))).collect()
+        let results = join_all(Vec::from_iter(calls)).await.into_iter().flatten();
+        results.filter_map(|(position, lag)| Some((position, lag?))).collect()
     }
 
-    /// Asks the leader of a message's partition for the state of the message in the queue `name`.
+    /// Asks the leader of a message's partition for the message's delivery state in the queue `name`, such as that of a share group. The result is labelled with `reader`.
+    #[deprecated = "RN:pub:3855285:in_queue:delivery_status_in_queue"]
     pub async fn in_queue(
         &self,
         reader: Reader,
         name: &str,
         location: &MessageLocation,
     ) -> DeliveryStatus {
-        let leader =
-            location.partition.in_image(&self.remote.node().image()).and_then(|it| it.leader);
+        let leader = location
+            .partition
+            .in_image(&self.remote.node().image())
+            .and_then(|partition| partition.leader);
         let Some(offset) = location.offset else {
+            // The message is hypothetical, and a new message is ready for delivery.
             return DeliveryStatus::in_queue(
                 reader,
                 Some((broker::queues::OpenRecordState::Ready, 0)),
             );
         };
 
-        let ask = NodeRequest::InQueue(name.to_owned(), location.partition, offset);
+        let request = NodeRequest::StatusInQueue(name.to_owned(), location.partition, offset);
         let reply =
-            async { self.remote.router.at_node(leader?, &ask, LEADER_WAIT).await.ok() }.await;
-        match if let Some(NodeReply::Standings(mut found)) = reply { found.pop() } else { None } {
-            Some(it) => DeliveryStatus { reader, ..it },
+            async { self.remote.router.at_node(leader?, &request, LEADER_WAIT).await.ok() }.await;
+        let status = match reply {
+            Some(NodeResponse::DeliveryStatuses(mut statuses)) => statuses.pop(),
+            _ => None,
+        };
+        match status {
+            Some(status) => DeliveryStatus { reader, ..status },
             None => DeliveryStatus::new(
                 reader,
                 crate::protocol::State::Unknown,
@@ -234,120 +308,156 @@ impl Inspector {
         }
     }
 
-    /// Asks the leader to read a backlog. With a `count`, the leader stops after so many messages, and returns them.
+    /// Asks a partition's leader to count the messages that a reader (a group, queue or session) has not settled. Unless `message_limit` is 0, the leader stops after that many, and returns them.
+    ///
+    /// Returns `None` if there is no leader, or it fails or does not respond in time.
+    #[deprecated = "RN:pub:6364944:scan:scan_backlog"]
     pub async fn scan(
         &self,
-        pending: Pending,
-        count: usize,
-        within: Duration,
+        progress: Pending,
+        message_limit: usize,
+        timeout: Duration,
     ) -> Option<ScanResult> {
-        let leader = pending.partition.in_image(&self.remote.node().image())?.leader?;
-        let ask = NodeRequest::Scan(Box::new(pending), count);
-        match self.remote.router.at_node(leader, &ask, within).await {
-            Ok(NodeReply::Scanned(scanned)) => Some(scanned),
+        let leader = progress.partition.in_image(&self.remote.node().image())?.leader?;
+        let request = NodeRequest::ScanBacklog(Box::new(progress), message_limit);
+        match self.remote.router.at_node(leader, &request, timeout).await {
+            Ok(NodeResponse::Scanned(result)) => Some(result),
             _ => None,
         }
     }
 
-    /// A partition that this node leads.
+    /// Returns the partition if this node leads it.
     #[must_use]
+    #[deprecated = "RN:pub:7807148:led:leader_partition"]
     pub fn led(&self, id: PartitionId) -> Option<Arc<Partition>> {
         let topic = self.remote.replicas.topic(TopicRef::Id(id.topic_id())).ok()?;
-        topic.partition(id.number).ok().filter(|it| it.is_leader())
+        topic.partition(id.number).ok().filter(|partition| partition.is_leader())
     }
 
-    pub(crate) async fn led_heads(&self, places: Vec<(PartitionId, i64)>) -> Vec<Option<Head>> {
-        let bytes_each = COUNTING_BYTES_MAX / places.len().clamp(1, AT_ONCE);
+    /// Counts the messages after each position (a partition that this node leads, and an offset). An entry is `None` if the node does not lead its partition, or cannot read it.
+    ///
+    /// All counts share one budget of bytes to read from the logs.
+    pub(crate) async fn measure_lags(
+        &self,
+        positions: Vec<(PartitionId, i64)>,
+    ) -> Vec<Option<PartitionLag>> {
+        let bytes_per_position = COUNTING_BYTES_MAX / positions.len().clamp(1, AT_ONCE);
         let bytes_left = AtomicUsize::new(COUNTING_BYTES_MAX);
-        let with_share = |(id, offset)| {
+        let measure_within_budget = |(id, offset)| {
             let bytes_left = &bytes_left;
             async move {
-                let granted = bytes_left.load(Relaxed).min(bytes_each);
+                let granted = bytes_left.load(Relaxed).min(bytes_per_position);
                 let mut unused = granted;
-                let head = self.head(id, offset, &mut unused).await;
-                _ = bytes_left
-                    .fetch_update(Relaxed, Relaxed, |it| Some(it.saturating_sub(granted - unused)));
-                head
+                let lag = self.measure_lag(id, offset, &mut unused).await;
+                _ = bytes_left.fetch_update(Relaxed, Relaxed, |bytes| {
+                    Some(bytes.saturating_sub(granted - unused))
+                });
+                lag
             }
         };
-        let reading = Vec::from_iter(places.into_iter().map(with_share));
-        stream::iter(reading).buffered(AT_ONCE).collect().await
+        let measurements = Vec::from_iter(positions.into_iter().map(measure_within_budget));
+        stream::iter(measurements).buffered(AT_ONCE).collect().await
     }
 
-    /// Describes a partition from `offset` on: how many messages follow, and the timestamp of the first message. `None` if this node does
-    /// not lead the partition or cannot read it.
-    async fn head(&self, id: PartitionId, offset: i64, bytes_left: &mut usize) -> Option<Head> {
+    /// Counts the messages of a partition from `offset` to the high watermark, and finds the timestamp of the first. What it reads for counting is deducted from `bytes_left`.
+    ///
+    /// Returns `None` if this node does not lead the partition or cannot read it.
+    async fn measure_lag(
+        &self,
+        id: PartitionId,
+        offset: i64,
+        bytes_left: &mut usize,
+    ) -> Option<PartitionLag> {
         let partition = self.led(id)?;
         let from = Offset(offset).max(partition.log_start());
-        let end = partition.high_watermark();
-        let mut head = Head {
-            offsets: (end - from).max(0),
-            timestamp: None,
-            has_gaps: false,
-            is_held_up: false,
+        let high_watermark = partition.high_watermark();
+        let mut lag = PartitionLag {
+            message_count: (high_watermark - from).max(0),
+            first_timestamp: None,
+            is_estimate: false,
+            is_behind_transaction: false,
         };
 
-        if (partition.last_stable()..end).contains(&from) {
+        // The position is in or behind an open transaction, so only an uncommitted read finds the next record, and the count is an estimate.
+        if (partition.last_stable()..high_watermark).contains(&from) {
             let window = self
                 .remote
                 .replicas
                 .read_entries(&partition, from, Isolation::Uncommitted)
                 .await
                 .ok()?;
-            let timestamp = window.entries.first().map(|it| it.timestamp.0);
-            let is_held_up = timestamp
-                .is_some_and(|it| self.remote.now_ms().saturating_sub(it) >= TRANSACTION_AGE_MS);
-            return Some(Head { timestamp, has_gaps: true, is_held_up, ..head });
+            let timestamp = window.entries.first().map(|entry| entry.timestamp.0);
+            let is_behind_transaction = timestamp.is_some_and(|timestamp| {
+                self.remote.now_ms().saturating_sub(timestamp) >= TRANSACTION_AGE_MS
+            });
+            return Some(PartitionLag {
+                first_timestamp: timestamp,
+                is_estimate: true,
+                is_behind_transaction,
+                ..lag
+            });
         }
 
-        let first =
-            if from < end { Some(self.first(id, &partition, from..end).await?) } else { None };
-        match first {
-            Some(FirstMessage::At(timestamp)) => head.timestamp = Some(timestamp),
-            Some(FirstMessage::NoneBefore(offset)) if offset >= end => head.offsets = 0,
+        let first_message = if from < high_watermark {
+            Some(self.find_first_message(id, &partition, from..high_watermark).await?)
+        } else {
+            None
+        };
+        match first_message {
+            Some(FirstMessage::Timestamp(timestamp)) => lag.first_timestamp = Some(timestamp),
+            // Only transaction markers or hidden delayed records follow.
+            Some(FirstMessage::NoneBefore(offset)) if offset >= high_watermark => {
+                lag.message_count = 0;
+            }
             _ => {}
         }
 
-        if head.offsets > 0 {
-            let count =
-                self.remote.replicas.count_messages(&partition, from..end, bytes_left).await;
-            head.offsets = count.messages;
-            head.has_gaps = !count.is_exact;
+        if lag.message_count > 0 {
+            let count = self
+                .remote
+                .replicas
+                .count_messages(&partition, from..high_watermark, bytes_left)
+                .await;
+            lag.message_count = count.messages;
+            lag.is_estimate = !count.is_exact;
         }
-        Some(head)
+        Some(lag)
     }
 
-    /// Finds the first visible message in `offsets`. Caches the result, so that an idle log is not read again and can close.
-    async fn first(
+    /// Finds the timestamp of the first message in `offsets` that consumers can see. Returns `None` if the log cannot be read.
+    ///
+    /// Caches the result, so that an idle log is not read again and can close its files.
+    async fn find_first_message(
         &self,
         id: PartitionId,
         partition: &Arc<Partition>,
         offsets: Range<Offset>,
     ) -> Option<FirstMessage> {
-        let place = (id, offsets.start.0);
-        // Hidden records appear when they are due.
-        let is_valid = |it: &FirstMessage| match *it {
-            FirstMessage::At(_) => true,
+        let position = (id, offsets.start.0);
+        // "No message" stays true only if it covers the whole range, and the topic has no delayed messages, which appear when they are due.
+        let is_valid = |cached: &FirstMessage| match *cached {
+            FirstMessage::Timestamp(_) => true,
             FirstMessage::NoneBefore(end) => end >= offsets.end && !partition.delays_delivery(),
         };
-        let known = self.times.lock().get(&place).copied().filter(is_valid);
-        if known.is_some() {
-            return known;
+        let cached_result =
+            self.first_message_cache.lock().get(&position).copied().filter(is_valid);
+        if cached_result.is_some() {
+            return cached_result;
         }
 
         let reading =
             self.remote.replicas.read_entries(partition, offsets.start, Isolation::Committed);
         let window = reading.await.ok()?;
-        let first =
-            window.entries.first().map_or(FirstMessage::NoneBefore(window.offsets.end), |it| {
-                FirstMessage::At(it.timestamp.0)
+        let first_message =
+            window.entries.first().map_or(FirstMessage::NoneBefore(window.offsets.end), |entry| {
+                FirstMessage::Timestamp(entry.timestamp.0)
             });
-        let mut times = self.times.lock();
-        if times.len() >= TIMES_MAX {
-            *times = HashMap::new();
+        let mut cache = self.first_message_cache.lock();
+        if cache.len() >= TIMES_MAX {
+            *cache = HashMap::new();
         }
 
-        times.insert(place, first);
-        Some(first)
+        cache.insert(position, first_message);
+        Some(first_message)
     }
 }

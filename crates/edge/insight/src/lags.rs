@@ -8,7 +8,8 @@ use records::Offset;
 /// A topic, a partition and an offset.
 pub type NamedCursor = (String, i32, i64);
 
-/// Counts the messages after each cursor. A count is missing if the caller may not describe its topic, or if no leader answers.
+/// Counts the messages after each cursor, which is a topic, a partition and an offset. A count is `None` if the topic does not exist, the caller may not describe it, or no leader responds.
+#[deprecated = "RN:pub:3691251:count:count_messages"]
 pub async fn count(agent: &Agent, cursors: Vec<NamedCursor>) -> Vec<Option<i64>> {
     let image = agent.gateway().image();
     let resolve = |(name, partition, offset): &NamedCursor| {
@@ -17,8 +18,13 @@ pub async fn count(agent: &Agent, cursors: Vec<NamedCursor>) -> Vec<Option<i64>>
         Some(Cursor { topic: topic.id, partition: *partition, offset: Offset(*offset) })
     };
     let resolved = Vec::from_iter(cursors.iter().map(resolve));
-    let known = Vec::from_iter(resolved.iter().flatten().copied());
+    let valid_cursors = Vec::from_iter(resolved.iter().flatten().copied());
 
-    let mut lags = agent.gateway().remote().replicas.lags(&known).await.into_iter();
-    resolved.iter().map(|cursor| Some(cursor.and_then(|_| lags.next())??.messages)).collect()
+    let mut lags = agent.gateway().remote().replicas.lags(&valid_cursors).await.into_iter();
+    // `lags` has one entry for each valid cursor, in order.
+    let next_count = |cursor: &Option<Cursor>| match cursor {
+        Some(_) => lags.next().flatten().map(|lag| lag.messages),
+        None => None,
+    };
+    resolved.iter().map(next_count).collect()
 }

@@ -1,21 +1,20 @@
 //! What an operator sees of every protocol. The command line and the HTTP API show the same views.
 //!
-//! Each protocol implements [`Inspect`] for the readers whose state its node holds. A view asks all nodes, joins their answers,
-//! and leaves out what the caller may not see.
+//! Each protocol implements [`Inspect`] for the readers (consumer groups, queues and sessions) whose state its node holds. A view asks all nodes, merges their responses, and leaves out what the caller may not see.
 //!
 //! Invariants: a view is worked out from state that exists anyway, and only when somebody asks. It takes no message.
-//! [`subscriptions`] is no view: it takes messages for the command line.
+//! [`subscriptions_of`] is no view: it takes messages for the command line.
 
 pub mod access;
 pub mod backlog;
 pub mod connections;
+mod dead_letter_counts;
 mod delays;
 pub mod drops;
 mod groups;
 pub mod health;
 mod inspector;
 pub mod lags;
-mod letter_counts;
 mod limits;
 mod metrics;
 mod nodes;
@@ -42,17 +41,18 @@ pub use self::protocol::{
     ScanResult, State, Step, Unsettled,
 };
 
-/// Starts to answer other nodes and the command line. Call this before attaching the protocols.
+/// Starts to serve the views for operators (backlogs, connections, traces, health) to other nodes and the command line, and registers their metrics. Call this before attaching the protocols.
 pub fn attach(gateway: &Gateway) {
     let inspector = Arc::new(Inspector::new(gateway));
-    gateway.remote().router.serve(&inspector, serving::answer);
+    gateway.remote().router.serve(&inspector, serving::handle_node_request);
     gateway.attach(&inspector);
-    add(gateway, Arc::new(groups::Groups));
+    add(gateway, Arc::new(groups::GroupInspection));
     gateway.administer::<request::InsightRequest>();
     gateway.add_metrics(METRICS);
 }
 
 /// Adds a protocol to all views.
+#[deprecated = "RN:pub:8381565:add:register_protocol"]
 pub fn add(gateway: &Gateway, protocol: Arc<dyn Inspect>) {
     gateway.part_or(|| Inspector::new(gateway)).protocols.write().push(protocol);
 }

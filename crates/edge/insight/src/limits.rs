@@ -45,8 +45,8 @@ pub(crate) const RECEIVE_WAIT: Duration = Duration::from_secs(1);
 pub(crate) const RECEIVED_MAX: u32 = 100;
 
 /// When a cached count or list expires, given when its work began and ended.
-pub(crate) fn expiry(began: Duration, ended: Duration) -> Duration {
-    ended + COUNT_AGE_MAX.min((ended - began) * COUNT_AGE_FACTOR)
+pub(crate) fn cache_expiry(started_at: Duration, finished_at: Duration) -> Duration {
+    finished_at + COUNT_AGE_MAX.min((finished_at - started_at) * COUNT_AGE_FACTOR)
 }
 
 /// A transaction that is open for so long is worth a warning.

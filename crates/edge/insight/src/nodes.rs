@@ -1,4 +1,4 @@
-//! What nodes ask of each other for the views. It travels by position, so new variants go to the end.
+//! The requests between nodes for the views. They are encoded by position, so new variants go to the end.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -16,47 +16,51 @@ use crate::protocol::{DeliveryStatus, MessageLocation, Pending, Reader, ScanResu
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum NodeRequest {
     Connections(ConnectionFilter),
-    Close(u64),
-    Readers,
-    Standings(MessageLocation),
+    CloseConnection(u64),
+    Backlogs,
+    DeliveryStatuses(MessageLocation),
     Drops,
-    /// Asks a leader what follows each offset in its partition.
-    Heads(Vec<(PartitionId, i64)>),
+    /// Asks a leader how many messages follow each offset in its partition.
+    Lags(Vec<(PartitionId, i64)>),
     /// Asks a leader for the state of an offset in the queue with this name.
-    InQueue(String, PartitionId, i64),
+    StatusInQueue(String, PartitionId, i64),
     /// Asks for the progress of the readers with this name.
-    Pending(String),
+    ReaderProgress(String),
     /// Asks a leader to read a backlog, and to return up to this many messages.
-    Scan(Box<Pending>, usize),
-    Delayed,
+    ScanBacklog(Box<Pending>, usize),
+    DelayedCounts,
     /// Asks for the readers that end when this principal's user is deleted.
-    ReadersOf(String),
+    BacklogsOfUser(String),
     Health,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum NodeReply {
+pub(crate) enum NodeResponse {
     /// Some connections, and the number of all that match.
     Connections(Vec<ConnectionReport>, usize),
     /// A description of the closed connection, for the audit log. `None` if there was no such connection.
     Closed(Option<String>),
-    Readers(Vec<Reader>),
-    Standings(Vec<DeliveryStatus>),
+    Backlogs(Vec<Reader>),
+    DeliveryStatuses(Vec<DeliveryStatus>),
     Drops(Vec<Dropped>),
-    Heads(Vec<Option<Head>>),
-    Pending(Vec<Pending>),
+    Lags(Vec<Option<PartitionLag>>),
+    ReaderProgress(Vec<Pending>),
     Scanned(ScanResult),
     /// A topic and a count for each partition.
-    Delayed(Vec<(String, i64)>),
+    DelayedCounts(Vec<(String, i64)>),
     Health(Box<NodeReport>),
 }
 
 impl link::Request for NodeRequest {
     const NAME: &'static str = "insight";
-    type Response = gateway::Result<NodeReply>;
+    type Response = gateway::Result<NodeResponse>;
 
     fn effect(&self) -> Effect {
-        if matches!(self, NodeRequest::Close(_)) { Effect::IdempotentWrite } else { Effect::Read }
+        if matches!(self, NodeRequest::CloseConnection(_)) {
+            Effect::IdempotentWrite
+        } else {
+            Effect::Read
+        }
     }
 
     fn class(&self) -> link::TrafficClass {
@@ -64,42 +68,44 @@ impl link::Request for NodeRequest {
     }
 }
 
-/// Selects the first `count` connections of a node that match.
+/// Selects the first `limit` connections of a node that match.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ConnectionFilter {
     pub protocol: Option<String>,
     pub principal: Option<String>,
-    pub text: String,
-    pub is_by_rate: bool,
-    pub count: usize,
+    pub search_text: String,
+    pub sorts_by_rate: bool,
+    pub limit: usize,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct ConnectionReport {
-    pub number: u64,
+    pub connection_id: u64,
     pub protocol: String,
     pub peer: SocketAddr,
     pub since_ms: i64,
     pub principal: Option<String>,
-    pub client: Option<String>,
-    pub host: Option<String>,
+    pub client_id: Option<String>,
+    pub vhost: Option<String>,
+    /// The bytes received and sent.
     pub traffic: [u64; 2],
+    /// The same per second.
     pub rates: [u64; 2],
     /// Each name, with whether it is a topic.
     pub reads: Vec<(String, bool)>,
     pub writes: Vec<(String, bool)>,
 }
 
-/// What a partition has from an offset on.
+/// The messages of a partition from an offset on.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Head {
-    pub offsets: i64,
+pub(crate) struct PartitionLag {
+    pub message_count: i64,
     /// The timestamp of the first message.
-    pub timestamp: Option<i64>,
-    /// Whether some of those offsets may have no message.
-    pub has_gaps: bool,
-    /// Whether that message has waited long for the end of a transaction.
-    pub is_held_up: bool,
+    pub first_timestamp: Option<i64>,
+    /// Whether the count includes offsets that may have no message.
+    pub is_estimate: bool,
+    /// Whether the first message has waited long for the end of a transaction.
+    pub is_behind_transaction: bool,
 }
 
 /// Messages that a node has dropped, or requests that it has refused.
@@ -146,29 +152,29 @@ pub struct Listing<T> {
     pub missing_nodes: Vec<i32>,
 }
 
-/// The answers of all nodes.
-pub(crate) struct Answers {
-    pub replies: Vec<(NodeId, NodeReply)>,
-    pub missing: Vec<i32>,
+/// The responses of all nodes.
+pub(crate) struct NodeResponses {
+    pub by_node: Vec<(NodeId, NodeResponse)>,
+    pub missing_nodes: Vec<i32>,
 }
 
 impl<T> Listing<T> {
-    /// Cuts the rows of `page` out of `all`, and stamps the listing with the current time.
-    pub(crate) fn of(
+    /// Builds one page of a listing: takes the rows in the range `page` from `rows`, and adds the current time.
+    pub(crate) fn paginate(
         agent: &Agent,
-        all: Vec<T>,
+        rows: Vec<T>,
         page: std::ops::Range<usize>,
         missing_nodes: Vec<i32>,
     ) -> Listing<T> {
-        let total = all.len();
+        let total = rows.len();
         let as_of = agent.gateway().env().clock.wall_ms();
-        let items = all.into_iter().skip(page.start).take(page.len()).collect();
+        let items = rows.into_iter().skip(page.start).take(page.len()).collect();
         Listing { items, total, as_of, missing_nodes }
     }
 }
 
-/// The range of row numbers for a page. Fails if it is empty or ends after `ROWS_MAX`.
-pub(crate) fn page(offset: usize, limit: Option<usize>) -> Result<std::ops::Range<usize>> {
+/// The range of row numbers for a page, by default of 100 rows. Fails if it is empty or ends after `ROWS_MAX`.
+pub(crate) fn page_range(offset: usize, limit: Option<usize>) -> Result<std::ops::Range<usize>> {
     let end = offset.saturating_add(limit.unwrap_or(100));
     Kind::Invalid.unless(
         offset < end && end <= ROWS_MAX,
@@ -177,37 +183,39 @@ pub(crate) fn page(offset: usize, limit: Option<usize>) -> Result<std::ops::Rang
     Ok(offset..end)
 }
 
-pub(crate) async fn ask_all(agent: &Agent, ask: &NodeRequest) -> Answers {
-    ask_all_within(agent, ask, NODE_WAIT).await
+pub(crate) async fn call_all_nodes(agent: &Agent, request: &NodeRequest) -> NodeResponses {
+    call_all_nodes_with_timeout(agent, request, NODE_WAIT).await
 }
 
-/// Sends a request to all nodes at once. Nodes that are fenced, fail or do not answer within `time` are listed as missing.
-pub(crate) async fn ask_all_within(agent: &Agent, ask: &NodeRequest, time: Duration) -> Answers {
+/// Sends a request to all nodes at once. Nodes that are fenced, fail or do not respond within `timeout` are listed as missing.
+pub(crate) async fn call_all_nodes_with_timeout(
+    agent: &Agent,
+    request: &NodeRequest,
+    timeout: Duration,
+) -> NodeResponses {
     let gateway = agent.gateway();
     let image = agent.gateway().image();
-    let asking = image.brokers().map(|node| async move {
+    let calls = image.brokers().map(|node| async move {
+        // This node is running, even if the controller has fenced it.
         let is_up = !node.fenced || node.id == gateway.node();
-        let asking = async {
-            if !is_up {
-                return None;
-            }
-            gateway.remote().router.at_node(node.id, ask, time).await.ok()
-        };
-        (node.id, asking.await)
+        if !is_up {
+            return (node.id, None);
+        }
+        (node.id, gateway.remote().router.at_node(node.id, request, timeout).await.ok())
     });
 
-    let mut answers = Answers { replies: Vec::new(), missing: Vec::new() };
-    for (node, reply) in join_all(Vec::from_iter(asking)).await {
-        match reply {
-            Some(reply) => answers.replies.push((node, reply)),
-            None => answers.missing.push(node.0),
+    let mut responses = NodeResponses { by_node: Vec::new(), missing_nodes: Vec::new() };
+    for (node, response) in join_all(Vec::from_iter(calls)).await {
+        match response {
+            Some(response) => responses.by_node.push((node, response)),
+            None => responses.missing_nodes.push(node.0),
         }
     }
-    answers
+    responses
 }
 
-/// The name in a principal.
-pub(crate) fn user_of(principal: &str) -> String {
+/// The user name in a principal.
+pub(crate) fn user_name_of(principal: &str) -> String {
     principal.strip_prefix("User:").unwrap_or(principal).to_owned()
 }
 
@@ -217,11 +225,11 @@ mod tests {
 
     #[test]
     fn a_page_has_rows_and_ends_within_the_limit() {
-        assert_eq!(page(20, None).ok(), Some(20..120));
-        assert_eq!(page(ROWS_MAX - 1, Some(1)).ok(), Some(ROWS_MAX - 1..ROWS_MAX));
+        assert_eq!(page_range(20, None).ok(), Some(20..120));
+        assert_eq!(page_range(ROWS_MAX - 1, Some(1)).ok(), Some(ROWS_MAX - 1..ROWS_MAX));
 
         for (offset, limit) in [(0, 0), (ROWS_MAX, 1), (1, usize::MAX), (usize::MAX, 1)] {
-            assert!(page(offset, Some(limit)).is_err(), "{limit} rows from {offset}");
+            assert!(page_range(offset, Some(limit)).is_err(), "{limit} rows from {offset}");
         }
     }
 }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::inspector::Inspector;
 use crate::limits::{AT_ONCE, PEEKED_MAX, SEARCH_TIME};
-use crate::nodes::{Listing, NodeReply, NodeRequest, ask_all};
+use crate::nodes::{Listing, NodeRequest, NodeResponse, call_all_nodes};
 use crate::protocol::{Pending, Unsettled};
 
 /// Whose messages to show.
@@ -25,49 +25,49 @@ pub struct ViewQuery {
     pub limit: Option<usize>,
 }
 
-/// Lists the oldest messages that a reader has not settled. The caller needs the permission to read their topics.
+/// Lists the oldest messages that a reader (a group, queue or session) has not settled, without consuming them. The caller needs the permission to read their topics, and is charged to its fetch quota.
 #[env::boxed]
 pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<Unsettled>> {
-    let count = query.limit.unwrap_or(PEEKED_MAX).clamp(1, PEEKED_MAX);
-    let answers = ask_all(agent, &NodeRequest::Pending(query.reader.clone())).await;
-    let all = answers.replies.into_iter().flat_map(|(_, reply)| match reply {
-        NodeReply::Pending(of_node) => of_node,
+    let limit = query.limit.unwrap_or(PEEKED_MAX).clamp(1, PEEKED_MAX);
+    let responses = call_all_nodes(agent, &NodeRequest::ReaderProgress(query.reader.clone())).await;
+    let all_progress = responses.by_node.into_iter().flat_map(|(_, reply)| match reply {
+        NodeResponse::ReaderProgress(node_progress) => node_progress,
         _ => Vec::new(),
     });
-    let shown = Vec::from_iter(all.filter(|Pending { reader, .. }| {
-        query.kind.as_ref().is_none_or(|it| *it == reader.backlog.kind)
+    let matching = Vec::from_iter(all_progress.filter(|Pending { reader, .. }| {
+        query.kind.as_ref().is_none_or(|kind| *kind == reader.backlog.kind)
             && (query.topic.is_none() || query.topic == reader.backlog.topic)
-            && reader.need.is_met(agent, &reader.backlog.reader, reader.backlog.topic.as_deref())
+            && reader.is_visible_to(agent)
     }));
     Kind::NotFound.unless(
-        !shown.is_empty(),
+        !matching.is_empty(),
         format_args!("No reader '{}' has a backlog in a topic.", query.reader),
     )?;
-    for topic in shown.iter().filter_map(|it| it.reader.backlog.topic.as_deref()) {
+    for topic in matching.iter().filter_map(|progress| progress.reader.backlog.topic.as_deref()) {
         agent.require(Action::Read, Resource::topic(topic))?;
     }
 
-    let here = agent.gateway().part::<Inspector>();
-    let mut found = Vec::new();
+    let inspector = agent.gateway().part::<Inspector>();
+    let mut messages = Vec::new();
     let mut total = 0;
-    let router = &here.remote.router;
-    let here = &here;
-    let until = router.now() + agent.throttle(QuotaKind::Fetch, SEARCH_TIME).await?;
-    let scanning = shown
-        .into_iter()
-        .map(|it| async move { here.scan(it, count, until.checked_sub(router.now())?).await });
+    let router = &inspector.remote.router;
+    let inspector = &inspector;
+    let deadline = router.now() + agent.throttle(QuotaKind::Fetch, SEARCH_TIME).await?;
+    let scans = matching.into_iter().map(|progress| async move {
+        inspector.scan(progress, limit, deadline.checked_sub(router.now())?).await
+    });
 
-    let mut scanning = stream::iter(Vec::from_iter(scanning)).buffer_unordered(AT_ONCE);
-    while let Some(scanned) = scanning.next().await {
-        let scanned = scanned.ok_or_else(|| gateway::unavailable("A leader does not answer."))?;
+    let mut scans = stream::iter(Vec::from_iter(scans)).buffer_unordered(AT_ONCE);
+    while let Some(scan) = scans.next().await {
+        let scan = scan.ok_or_else(|| gateway::unavailable("A leader does not answer."))?;
         agent.charge(
             QuotaKind::Fetch,
-            scanned.first.iter().flat_map(|it| &it.value).map(String::len).sum(),
+            scan.first.iter().flat_map(|message| &message.value).map(String::len).sum(),
         );
-        total += usize::try_from(scanned.waiting + scanned.held).unwrap_or(0);
-        found.extend(scanned.first);
-        found.sort_by_key(|it| (it.time, it.partition, it.offset));
-        found.truncate(count);
+        total += usize::try_from(scan.waiting + scan.held).unwrap_or(0);
+        messages.extend(scan.first);
+        messages.sort_by_key(|message| (message.time, message.partition, message.offset));
+        messages.truncate(limit);
     }
-    Ok(Listing { total, ..Listing::of(agent, found, 0..count, answers.missing) })
+    Ok(Listing { total, ..Listing::paginate(agent, messages, 0..limit, responses.missing_nodes) })
 }

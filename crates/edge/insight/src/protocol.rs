@@ -39,6 +39,7 @@ pub struct Backlog {
 
 /// What a caller must be allowed to describe in order to see a reader, besides the reader's topic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:3585278:Need:RequiredPermission"]
 pub enum Need {
     /// The cluster.
     #[default]
@@ -50,29 +51,34 @@ pub enum Need {
 }
 
 impl Need {
-    /// Whether the caller may see the reader with this name and topic.
-    pub(crate) fn is_met(self, agent: &Agent, reader: &str, topic: Option<&str>) -> bool {
-        let sees = |resource| agent.may(Action::Describe, resource);
-        topic.is_none_or(|it| sees(Resource::topic(it)))
+    /// Whether the caller may describe the group, queue or session with the name `reader`, and its topic.
+    pub(crate) fn is_granted(self, agent: &Agent, reader: &str, topic: Option<&str>) -> bool {
+        let may_describe = |resource| agent.may(Action::Describe, resource);
+        topic.is_none_or(|topic| may_describe(Resource::topic(topic)))
             && match self {
-                Need::Cluster => sees(Resource::CLUSTER),
-                Need::Group => sees(Resource::group(reader)),
+                Need::Cluster => may_describe(Resource::CLUSTER),
+                Need::Group => may_describe(Resource::group(reader)),
+                // The topic was checked above. Without one, there is nothing that could grant access.
                 Need::Topic => topic.is_some(),
             }
     }
 }
 
-/// A backlog, or the part of it that one node knows. Parts with the same kind, reader and topic add up.
+/// The backlog of a reader (a consumer group, queue or session), or the part of it that one node knows. Parts with the same kind, reader and topic add up.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[deprecated = "RN:pub:4393241:Reader:ReaderBacklog"]
 pub struct Reader {
     /// The counts.
     pub backlog: Backlog,
     /// The permission that a caller needs to see it.
+    #[deprecated = "RN:pub:5866844:need:required_permission"]
     pub need: Need,
     /// Where its dead letters go.
+    #[deprecated = "RN:pub:3311880:letter_topics:dead_letter_topics"]
     pub letter_topics: Vec<String>,
     /// The first unsettled offset of each partition with a backlog. The inspector looks their timestamps up.
     #[serde(skip)]
+    #[deprecated = "RN:pub:4995682:heads:first_unsettled_offsets"]
     pub heads: Vec<(PartitionId, i64)>,
     /// The principal that owns the reader. Deleting that user ends the reader.
     #[serde(skip)]
@@ -80,19 +86,25 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// Creates a reader with an empty backlog.
+    /// Creates an empty backlog for the group, queue or session `name`.
     #[must_use]
-    pub fn new(kind: &str, name: &str, topic: Option<&str>, need: Need) -> Reader {
+    pub fn new(kind: &str, name: &str, topic: Option<&str>, required_permission: Need) -> Reader {
         let kind = kind.to_owned();
         let reader = name.to_owned();
         let topic = topic.map(str::to_owned);
         let backlog = Backlog { kind, reader, topic, waiting: Some(0), ..Backlog::default() };
-        Reader { backlog, need, ..Reader::default() }
+        Reader { backlog, need: required_permission, ..Reader::default() }
+    }
+
+    /// Whether the caller may describe this reader and its topic.
+    pub(crate) fn is_visible_to(&self, agent: &Agent) -> bool {
+        self.need.is_granted(agent, &self.backlog.reader, self.backlog.topic.as_deref())
     }
 }
 
-/// What a reader has not finished in one partition. [`crate::Inspect::selects`] has the last word on each record.
+/// How far a reader has come in one partition. [`crate::Inspect::selects`] decides which of the remaining records are meant for it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[deprecated = "RN:pub:9791955:Pending:ReaderProgress"]
 pub struct Pending {
     /// The reader. Its counts are not used.
     pub reader: Reader,
@@ -101,6 +113,7 @@ pub struct Pending {
     /// How far the reader has come.
     pub progress: Progress,
     /// The protocol's own filter terms, for [`crate::Inspect::selects`].
+    #[deprecated = "RN:pub:8176988:selector:filter_terms"]
     pub selector: Vec<String>,
 }
 
@@ -143,12 +156,15 @@ pub struct ScanResult {
     /// The messages that no consumer has. Offsets that were not read count too.
     pub waiting: i64,
     /// The messages that a consumer holds.
+    #[deprecated = "RN:pub:4101468:held:in_flight"]
     pub held: i64,
     /// The timestamp of the first unsettled message.
+    #[deprecated = "RN:pub:2389129:oldest:oldest_timestamp"]
     pub oldest: Option<i64>,
     /// Whether it has left some offsets unread.
     pub is_estimate: bool,
     /// The first messages, if they were asked for.
+    #[deprecated = "RN:pub:1561348:first:messages"]
     pub first: Vec<Unsettled>,
 }
 
@@ -169,16 +185,18 @@ pub struct MessageLocation {
 
 /// The delivery state of a message for one reader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:5427204:State:DeliveryState"]
 pub enum State {
     /// No consumer has it.
     Waiting,
     /// A consumer has it.
+    #[deprecated = "RN:pub:7618078:Held:InFlight"]
     Held,
     /// It was settled, or the reader has passed over it.
     Done,
     /// The reader never gets it.
     Skipped,
-    /// The broker does not keep that, or a leader does not answer.
+    /// The broker does not track the state, or a leader does not respond.
     Unknown,
 }
 
@@ -190,6 +208,7 @@ pub struct DeliveryStatus {
     /// The state of the message.
     pub state: State,
     /// Its deliveries so far.
+    #[deprecated = "RN:pub:5655755:attempt:delivery_count"]
     pub attempt: Option<i16>,
     /// The consumer that has it.
     pub holder: Option<String>,
@@ -204,26 +223,29 @@ impl DeliveryStatus {
         DeliveryStatus { reader, state, attempt: None, holder: None, detail: detail.to_owned() }
     }
 
-    /// Converts the state and delivery count of a record in a queue, from [`queues::Excerpt::standing`]. `None` means that it is done.
+    /// Converts the state and delivery count of a record in a queue, such as a share group's, into a status for operators. A `record_state` of `None` means that the record is done.
     #[must_use]
+    #[deprecated = "RN:pub:3920270:in_queue:from_queue_state"]
     pub fn in_queue(
         reader: Reader,
-        found: Option<(queues::OpenRecordState, i16)>,
+        record_state: Option<(queues::OpenRecordState, i16)>,
     ) -> DeliveryStatus {
-        let Some((standing, deliveries)) = found else {
+        let Some((open_state, delivery_count)) = record_state else {
             return DeliveryStatus::new(reader, State::Done, "");
         };
-        let (state, holder, detail) = match standing {
+        let (state, holder, detail) = match open_state {
             queues::OpenRecordState::Ready => (State::Waiting, None, ""),
             queues::OpenRecordState::Blocked => {
                 (State::Waiting, None, "behind an earlier message of its key")
             }
             queues::OpenRecordState::Retrying => (State::Waiting, None, "for its next attempt"),
             queues::OpenRecordState::Dead => (State::Waiting, None, "to become a dead letter"),
-            queues::OpenRecordState::Held(by) => (State::Held, Some(by.to_string()), ""),
+            queues::OpenRecordState::Held(consumer) => {
+                (State::Held, Some(consumer.to_string()), "")
+            }
         };
         DeliveryStatus {
-            attempt: Some(deliveries).filter(|it| *it > 0),
+            attempt: Some(delivery_count).filter(|count| *count > 0),
             holder,
             ..DeliveryStatus::new(reader, state, detail)
         }
@@ -253,6 +275,7 @@ pub struct Question {
 /// One possible destination of a message.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "http", derive(schemars::JsonSchema), schemars(rename = "RouteStep"))]
+#[deprecated = "RN:pub:8688474:Step:RouteStep"]
 pub struct Step {
     /// `topic`, `exchange`, `subscriber`, `service`, or one of the kinds of backlog.
     pub kind: String,
@@ -265,9 +288,9 @@ pub struct Step {
 }
 
 impl Step {
-    /// A step.
-    pub fn new(kind: &str, name: &str, gets: bool, why: impl Into<String>) -> Step {
-        Step { kind: kind.to_owned(), name: name.to_owned(), gets, why: why.into() }
+    /// Creates a step that says whether the destination `name` would receive the message, and why.
+    pub fn new(kind: &str, name: &str, receives: bool, reason: impl Into<String>) -> Step {
+        Step { kind: kind.to_owned(), name: name.to_owned(), gets: receives, why: reason.into() }
     }
 }
 

@@ -8,13 +8,13 @@ use crate::permission::{self, PermissionQuery};
 use crate::protocol::Question;
 use crate::{access, backlog, connections, drops, health, lags, peek, route, subscriptions, trace};
 
-/// A request. Each has the arguments and the answer of its view.
+/// A request of the command line. Each has the arguments and the response of its view.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum InsightRequest {
-    /// [`connections::list`]
+    /// [`report_connections::list`]
     Connections(connections::ViewQuery),
-    /// [`connections::close`]
+    /// [`report_connections::close`]
     Close(String),
     /// [`backlog::list`]
     Backlog(backlog::ViewQuery),
@@ -36,7 +36,7 @@ pub enum InsightRequest {
     FreshFindings,
     /// [`health::can_stop`]
     CanStop(Option<i32>),
-    /// [`subscriptions::receive`]
+    /// [`subscriptions_of::receive`]
     Receive(String, subscriptions::NextAction),
     /// [`access::rights_of`]
     Rights(String),
@@ -61,6 +61,7 @@ pub enum InsightRequest {
 impl AdminRequest for InsightRequest {
     const NAME: &'static str = "insight";
 
+    /// Runs the view that the command line has requested, with the caller's permissions, and returns its result as JSON.
     async fn handle(self, agent: Agent) -> Vec<u8> {
         match self {
             InsightRequest::Connections(query) => json(&connections::list(&agent, query).await),
@@ -69,7 +70,7 @@ impl AdminRequest for InsightRequest {
             InsightRequest::OpenLetters => json(&backlog::open_letters(&agent).await),
             InsightRequest::Lags(cursors) => json(&Ok(lags::count(&agent, cursors).await)),
             InsightRequest::Peek(query) => json(&peek::list(&agent, query).await),
-            InsightRequest::Route(question) => json(&route::explain(&agent, question).await),
+            InsightRequest::Route(query) => json(&route::explain(&agent, query).await),
             InsightRequest::Trace(query) => json(&trace::follow(&agent, query).await),
             InsightRequest::Drops(query) => json(&drops::list(&agent, query).await),
             InsightRequest::Rights(user) => json(&access::rights_of(&agent, &user)),
@@ -77,9 +78,11 @@ impl AdminRequest for InsightRequest {
             InsightRequest::TestPermission(query) => json(&permission::test(&agent, &query)),
             InsightRequest::SuperUsers => json(&permission::super_users(&agent)),
             InsightRequest::Copies => json(&access::copies(&agent)),
-            InsightRequest::Findings => json(&health::show(&agent).await.map(|all| all.findings)),
+            InsightRequest::Findings => {
+                json(&health::show(&agent).await.map(|health| health.findings))
+            }
             InsightRequest::FreshFindings => {
-                json(&health::show_fresh(&agent).await.map(|all| all.findings))
+                json(&health::show_fresh(&agent).await.map(|health| health.findings))
             }
             InsightRequest::CanStop(node) => json(&health::can_stop(&agent, node).await),
             InsightRequest::ReserveStop(node) => json(&health::reserve_stop(&agent, node).await),

@@ -10,31 +10,30 @@ use crate::inspector::Inspector;
 use crate::limits::{AT_ONCE, STANDINGS_MAX};
 use crate::nodes::Listing;
 use crate::protocol::{DeliveryStatus, MessageLocation, Question, RoutePlan, State, Step};
-use crate::trace::standings;
+use crate::trace::collect_delivery_statuses;
 
-/// Explains where a message would go: the routing decisions of its protocol, and then the readers of each topic that would store it.
+/// Explains where a message would go, without sending it: the routing decisions of its protocol, and then the readers (groups, queues and sessions) of each topic that would store it.
 #[env::boxed]
-pub async fn explain(agent: &Agent, mut question: Question) -> Result<Listing<Step>> {
-    question.protocol.make_ascii_lowercase();
+pub async fn explain(agent: &Agent, mut query: Question) -> Result<Listing<Step>> {
+    query.protocol.make_ascii_lowercase();
     let protocols = agent.gateway().part::<Inspector>().protocols.read().clone();
-    let routed = protocols.iter().find_map(|it| it.route(agent, &question));
-    let unknown = || {
+    let plan = protocols.iter().find_map(|protocol| protocol.route(agent, &query));
+    let unknown_protocol = || {
         Kind::Invalid.because("The protocols are kafka, rocketmq, http, amqp, stomp, mqtt and nats, as far as this build has them.")
     };
-    let RoutePlan { mut steps, mut topics } = routed.ok_or_else(unknown)??;
+    let RoutePlan { mut steps, mut topics } = plan.ok_or_else(unknown_protocol)??;
     topics.retain(|(name, _)| agent.may(Action::Describe, Resource::topic(name)));
 
-    let is_for_queue = matches!(&*question.protocol, "amqp" | "stomp");
     // The limit on the readers that are reported for one message also bounds the topics that are examined.
-    let asking = Vec::from_iter(
+    let lookups = Vec::from_iter(
         topics
             .into_iter()
             .take(STANDINGS_MAX)
-            .map(|(name, key)| readers(agent, name, key, is_for_queue)),
+            .map(|(name, key)| explain_topic_route(agent, name, key, &query.protocol)),
     );
-    let mut missing = Vec::new();
-    let answers: Vec<_> = stream::iter(asking).buffered(AT_ONCE).collect().await;
-    for (topic_steps, silent_nodes) in answers {
+    let mut missing_nodes = Vec::new();
+    let results: Vec<_> = stream::iter(lookups).buffered(AT_ONCE).collect().await;
+    for (topic_steps, unresponsive_nodes) in results {
         for step in topic_steps {
             // A step's `gets` says whether its topic or reader would get the message.
             let delivers_to_same_target = |earlier: &&mut Step| {
@@ -48,22 +47,23 @@ pub async fn explain(agent: &Agent, mut question: Question) -> Result<Listing<St
                 None => steps.push(step),
             }
         }
-        missing.extend(silent_nodes);
+        missing_nodes.extend(unresponsive_nodes);
     }
 
-    missing.sort_unstable();
-    missing.dedup();
+    missing_nodes.sort_unstable();
+    missing_nodes.dedup();
     let all_steps = 0..usize::MAX;
-    Ok(Listing::of(agent, steps, all_steps, missing))
+    Ok(Listing::paginate(agent, steps, all_steps, missing_nodes))
 }
 
-/// The steps for one topic: whether it would store a message with this key, and which readers would get it.
-/// Also returns the nodes that did not answer.
-async fn readers(
+/// Explains the route of a hypothetical message through one topic: whether the topic would store it, and which readers (groups, queues and sessions) would get it. `protocol` is that of the publisher.
+///
+/// Returns these steps, and the nodes that did not respond.
+async fn explain_topic_route(
     agent: &Agent,
     name: Arc<str>,
     key: Option<Vec<u8>>,
-    is_for_queue: bool,
+    protocol: &str,
 ) -> (Vec<Step>, Vec<i32>) {
     let Ok(topic) = agent.gateway().topic(&name) else {
         return (
@@ -72,62 +72,68 @@ async fn readers(
         );
     };
 
-    let number = key.as_ref().map(|it| client::partition_for_key(it, topic.partitions.len()));
-    let mut stored =
-        match number.map(|number| (number, topic.partition(number).and_then(|it| it.leader))) {
-            Some((number, None)) => {
-                Step::new("topic", &name, false, format!("partition {number} has no leader"))
+    let partition_index =
+        key.as_ref().map(|key| client::partition_for_key(key, topic.partitions.len()));
+    let (is_stored, reason) = match partition_index {
+        Some(index) => match topic.partition(index).and_then(|partition| partition.leader) {
+            Some(leader) => {
+                (true, format!("partition {index} on node {leader}, by murmur2 of the key"))
             }
-            Some((number, Some(leader))) => Step::new(
-                "topic",
-                &name,
-                true,
-                format!("partition {number} on node {leader}, by murmur2 of the key"),
-            ),
-            None => Step::new("topic", &name, true, "any partition"),
-        };
+            None => (false, format!("partition {index} has no leader")),
+        },
+        None => (true, "any partition".to_owned()),
+    };
+    let mut topic_step = Step::new("topic", &name, is_stored, reason);
 
     let location = MessageLocation {
         topic: name,
-        partition: PartitionId::of(&topic, number.unwrap_or(0)),
+        partition: PartitionId::of(&topic, partition_index.unwrap_or(0)),
         offset: None,
         key,
         has_qos_0: false,
     };
 
-    let (mut all, missing) = standings(agent, location).await;
-    let is_full =
-        |it: &DeliveryStatus| it.state == State::Skipped && it.reader.backlog.kind == "queue";
-    if let Some(at) = all.iter().position(is_full) {
-        // A full queue keeps the messages of AMQP out of its topic, and no others.
-        if is_for_queue {
-            all = vec![all.swap_remove(at)];
-            stored = Step::new("topic", &stored.name, false, "its queue is full");
+    let (mut statuses, missing_nodes) = collect_delivery_statuses(agent, location).await;
+    let is_full_queue = |status: &DeliveryStatus| {
+        status.state == State::Skipped && status.reader.backlog.kind == "queue"
+    };
+    if let Some(index) = statuses.iter().position(is_full_queue) {
+        // A full AMQP queue rejects what is published to it by AMQP or STOMP. Other protocols write to its topic directly.
+        if matches!(protocol, "amqp" | "stomp") {
+            statuses = vec![statuses.swap_remove(index)];
+            topic_step = Step::new("topic", &topic_step.name, false, "its queue is full");
         } else {
-            all[at].state = State::Waiting;
-            all[at].detail = String::new();
+            statuses[index].state = State::Waiting;
+            statuses[index].detail = String::new();
         }
     }
 
-    let steps = all.into_iter().map(|DeliveryStatus { reader, state, detail, .. }| {
-        let why = match (&*detail, reader.backlog.consumers) {
+    let steps = statuses.into_iter().map(|DeliveryStatus { reader, state, detail, .. }| {
+        let reason = match (&*detail, reader.backlog.consumers) {
             ("", Some(0)) => "it reads the topic, and has no consumer now",
             ("", _) => "it reads the topic",
             (detail, _) => detail,
         };
-        Step::new(&reader.backlog.kind, &reader.backlog.reader, state != State::Skipped, why)
+        Step::new(&reader.backlog.kind, &reader.backlog.reader, state != State::Skipped, reason)
     });
-    (std::iter::once(stored).chain(steps).collect(), missing)
+    (std::iter::once(topic_step).chain(steps).collect(), missing_nodes)
 }
 
-/// Whether a filter looks meant for a name: their first levels differ at most in case, a leading separator, or a last letter.
+/// Whether a subscription filter was probably meant to match a topic or subject `name`, but has a typo: their first levels differ at most in case, a leading separator, or a last letter.
 #[must_use]
+#[deprecated = "RN:pub:1025463:is_near:is_near_miss"]
 pub fn is_near(filter: &str, name: &str, separator: char) -> bool {
-    let [one, other] = [filter, name].map(|it| {
-        it.split(separator).find(|it| !it.is_empty()).unwrap_or_default().trim().to_lowercase()
+    let [filter_level, name_level] = [filter, name].map(|text| {
+        text.split(separator)
+            .find(|level| !level.is_empty())
+            .unwrap_or_default()
+            .trim()
+            .to_lowercase()
     });
-    let begins = |long: &str, short: &str| long.strip_prefix(short).is_some_and(|it| it.len() <= 1);
-    begins(&one, &other) || begins(&other, &one)
+    let is_at_most_one_longer =
+        |long: &str, short: &str| long.strip_prefix(short).is_some_and(|rest| rest.len() <= 1);
+    is_at_most_one_longer(&filter_level, &name_level)
+        || is_at_most_one_longer(&name_level, &filter_level)
 }
 
 #[cfg(test)]

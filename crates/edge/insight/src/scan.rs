@@ -11,90 +11,106 @@ use crate::limits::{PEEKED_BYTES_MAX, RUNS_MAX, SCAN_BYTES_MAX};
 use crate::protocol::{Pending, Progress, ScanResult, Unsettled};
 
 /// Each read counts as at least this many bytes, so that a log with only transaction markers ends the scan too.
-const WINDOW_BYTES_MIN: usize = 4096;
+const BYTES_PER_READ_MIN: usize = 4096;
 
-/// Counts the waiting and held messages of a reader in a partition that this node leads, and returns the first `count` of them.
+/// Counts the waiting and in-flight messages of a reader (a group, queue or session) in a partition that this node leads, and returns the first `message_limit` of them.
 ///
-/// Reads until it has `count` messages, or to the end if `count` is 0, but at most `SCAN_BYTES_MAX`. Unread offsets count as waiting.
+/// Reads until it has that many, or to the end if the limit is 0, but at most `SCAN_BYTES_MAX`. Unread offsets count as waiting.
 #[env::boxed]
-pub(crate) async fn scan(here: &Inspector, pending: &Pending, count: usize) -> Result<ScanResult> {
-    let partition = here
-        .led(pending.partition)
+pub(crate) async fn scan_backlog(
+    inspector: &Inspector,
+    progress: &Pending,
+    message_limit: usize,
+) -> Result<ScanResult> {
+    let partition = inspector
+        .led(progress.partition)
         .ok_or_else(|| unavailable("the partition has another leader"))?;
-    let selector = here.protocols.read().iter().find_map(|it| it.selects(pending));
-    let excerpt = excerpt(here, pending).await?;
-    let mut from = excerpt.start().max(partition.log_start());
+    let record_filter =
+        inspector.protocols.read().iter().find_map(|protocol| protocol.selects(progress));
+    let unsettled = unsettled_offsets(inspector, progress).await?;
+    let mut from = unsettled.start().max(partition.log_start());
     let end = partition.last_stable();
 
-    let mut scanned = ScanResult::default();
-    let mut bytes = 0;
-    while from < end && bytes < SCAN_BYTES_MAX && (count == 0 || scanned.first.len() < count) {
+    let mut result = ScanResult::default();
+    let mut bytes_read = 0;
+    while from < end
+        && bytes_read < SCAN_BYTES_MAX
+        && (message_limit == 0 || result.first.len() < message_limit)
+    {
         let window =
-            here.remote.replicas.read_entries(&partition, from, Isolation::Committed).await?;
+            inspector.remote.replicas.read_entries(&partition, from, Isolation::Committed).await?;
         for entry in &window.entries {
             let record = entry.record();
-            let open = excerpt
+            let record_state = unsettled
                 .standing(entry.offset)
-                .filter(|_| selector.as_ref().is_none_or(|it| it(&record)));
-            let Some((standing, deliveries)) = open else { continue };
-            let held = matches!(standing, OpenRecordState::Held(_));
-            if held {
-                scanned.held += 1;
+                .filter(|_| record_filter.as_ref().is_none_or(|matches| matches(&record)));
+            let Some((state, delivery_count)) = record_state else { continue };
+            let is_in_flight = matches!(state, OpenRecordState::Held(_));
+            if is_in_flight {
+                result.held += 1;
             } else {
-                scanned.waiting += 1;
+                result.waiting += 1;
             }
-            scanned.oldest.get_or_insert(entry.timestamp.0);
+            result.oldest.get_or_insert(entry.timestamp.0);
 
-            if scanned.first.len() < count {
-                let text = |it: &[u8]| {
-                    String::from_utf8_lossy(&it[..it.len().min(PEEKED_BYTES_MAX)]).into_owned()
+            if result.first.len() < message_limit {
+                let to_preview = |field: &[u8]| {
+                    String::from_utf8_lossy(&field[..field.len().min(PEEKED_BYTES_MAX)])
+                        .into_owned()
                 };
-                scanned.first.push(Unsettled {
-                    kind: pending.reader.backlog.kind.clone(),
-                    topic: pending.reader.backlog.topic.clone(),
-                    partition: pending.partition.number,
+                result.first.push(Unsettled {
+                    kind: progress.reader.backlog.kind.clone(),
+                    topic: progress.reader.backlog.topic.clone(),
+                    partition: progress.partition.number,
                     offset: entry.offset.0,
                     time: entry.timestamp.0,
-                    held,
-                    attempt: Some(deliveries).filter(|it| *it > 0),
-                    key: record.key.map(text),
-                    value: record.value.map(text),
+                    held: is_in_flight,
+                    attempt: Some(delivery_count).filter(|count| *count > 0),
+                    key: record.key.map(to_preview),
+                    value: record.value.map(to_preview),
                 });
             }
         }
 
         // Skip the settled offsets between two runs of open ones.
         let next = window.offsets.end.max(from.next());
-        let run = excerpt.open.get(excerpt.open.partition_point(|it| it.0.end <= next));
-        from = next.max(run.map_or(excerpt.end, |it| it.0.start));
-        bytes += window.bytes.max(WINDOW_BYTES_MIN);
+        let next_run = unsettled.open.partition_point(|(offsets, ..)| offsets.end <= next);
+        let next_open =
+            unsettled.open.get(next_run).map_or(unsettled.end, |(offsets, ..)| offsets.start);
+        from = next.max(next_open);
+        bytes_read += window.bytes.max(BYTES_PER_READ_MIN);
         tokio::task::consume_budget().await;
     }
 
-    scanned.waiting += (end - from).max(0);
-    scanned.is_estimate = from < end || excerpt.open.len() == RUNS_MAX;
-    Ok(scanned)
+    result.waiting += (end - from).max(0);
+    // The queue's list of open runs is truncated at `RUNS_MAX`.
+    result.is_estimate = from < end || unsettled.open.len() == RUNS_MAX;
+    Ok(result)
 }
 
-/// The offsets that a reader has not settled in a partition, from its queue or from its cursor.
-async fn excerpt(
-    here: &Inspector,
+/// The offsets that a reader (a group, queue or session) has not settled in a partition. A queue knows them itself. For a reader with a plain offset, they are those in flight, and all from that offset on.
+async fn unsettled_offsets(
+    inspector: &Inspector,
     Pending { partition, progress, .. }: &Pending,
 ) -> Result<QueueExcerpt> {
     match progress {
         Progress::Queue(name) => {
             let id = QueueId { topic: partition.topic, partition: partition.number };
-            here.remote
+            inspector
+                .remote
                 .drivers
                 .queues
                 .excerpt(name, id, Offset::ZERO, RUNS_MAX)
                 .await?
                 .ok_or_else(incomplete)
         }
-        Progress::Cursor(end, held) => {
-            let held = std::collections::BTreeSet::from_iter(held.iter().copied().map(Offset));
-            let open =
-                held.into_iter().map(|it| (it..it.next(), 0, OpenRecordState::Held("".into())));
+        Progress::Cursor(end, in_flight) => {
+            let in_flight =
+                std::collections::BTreeSet::from_iter(in_flight.iter().copied().map(Offset));
+            // Such a reader tracks neither delivery counts nor consumers.
+            let open = in_flight
+                .into_iter()
+                .map(|offset| (offset..offset.next(), 0, OpenRecordState::Held("".into())));
             Ok(QueueExcerpt { end: Offset(*end), open: open.collect() })
         }
     }

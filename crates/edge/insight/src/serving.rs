@@ -1,4 +1,4 @@
-//! Answers the questions of the views at one node.
+//! Serves the requests of the views at one node.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -10,53 +10,82 @@ use gateway::{Result, unavailable};
 use records::Offset;
 use records::delivery::QueueId;
 
-use crate::inspector::Inspector;
+use crate::inspector::{Inspector, ReaderScope};
 use crate::limits::RATE_TIME;
-use crate::nodes::{ConnectionFilter, ConnectionReport, Dropped, NodeReply, NodeRequest, user_of};
+use crate::nodes::{
+    ConnectionFilter, ConnectionReport, Dropped, NodeRequest, NodeResponse, user_name_of,
+};
 use crate::protocol::{DeliveryStatus, Reader, State};
 
-/// Answers a request that a view has sent to this node.
+/// Returns this node's part of a view for operators (connections, backlogs, traces or health) to the node that assembles the view. That node checks the caller's permissions.
 #[env::boxed]
-pub(crate) async fn answer(here: Arc<Inspector>, ask: NodeRequest) -> Result<NodeReply> {
-    Ok(match ask {
-        NodeRequest::Connections(selection) => connections(&here, &selection).await,
-        NodeRequest::Close(number) => NodeReply::Closed(
-            here.connections
-                .close_with_notice(number)
-                .map(|it| format!("{} from {}", it.protocol, it.peer)),
+pub(crate) async fn handle_node_request(
+    inspector: Arc<Inspector>,
+    request: NodeRequest,
+) -> Result<NodeResponse> {
+    Ok(match request {
+        NodeRequest::Connections(filter) => report_connections(&inspector, &filter).await,
+        NodeRequest::CloseConnection(connection_id) => NodeResponse::Closed(
+            inspector
+                .connections
+                .close_with_notice(connection_id)
+                .map(|connection| format!("{} from {}", connection.protocol, connection.peer)),
         ),
-        NodeRequest::Readers => NodeReply::Readers(
-            here.readers(true).await.ok_or_else(|| unavailable("the node stops"))?.to_vec(),
+        NodeRequest::Backlogs => NodeResponse::Backlogs(
+            inspector
+                .cached_backlogs(ReaderScope::All)
+                .await
+                .ok_or_else(|| unavailable("the node stops"))?
+                .to_vec(),
         ),
-        NodeRequest::Standings(location) => NodeReply::Standings(here.standings(&location).await),
-        NodeRequest::Drops => NodeReply::Drops(
-            activity::drops::all().into_iter().map(|it| dropped(&here, it)).collect(),
+        NodeRequest::DeliveryStatuses(location) => {
+            NodeResponse::DeliveryStatuses(inspector.delivery_statuses(&location).await)
+        }
+        NodeRequest::Drops => NodeResponse::Drops(
+            activity::drops::all()
+                .into_iter()
+                .map(|entry| to_drop_row(&inspector, entry))
+                .collect(),
         ),
-        NodeRequest::Delayed => NodeReply::Delayed(crate::delays::led(&here).await),
-        NodeRequest::ReadersOf(principal) => {
-            let all = here.readers(true).await.ok_or_else(|| unavailable("the node stops"))?;
-            NodeReply::Readers(
-                all.iter().filter(|it| it.owner.as_ref() == Some(&principal)).cloned().collect(),
+        NodeRequest::DelayedCounts => {
+            NodeResponse::DelayedCounts(crate::delays::count_in_leader_partitions(&inspector).await)
+        }
+        NodeRequest::BacklogsOfUser(principal) => {
+            let readers = inspector
+                .cached_backlogs(ReaderScope::All)
+                .await
+                .ok_or_else(|| unavailable("the node stops"))?;
+            NodeResponse::Backlogs(
+                readers
+                    .iter()
+                    .filter(|reader| reader.owner.as_ref() == Some(&principal))
+                    .cloned()
+                    .collect(),
             )
         }
-        NodeRequest::Health => {
-            NodeReply::Health(Box::new(crate::health::local::report(&here).await))
+        NodeRequest::Health => NodeResponse::Health(Box::new(
+            crate::health::local::build_node_report(&inspector).await,
+        )),
+        NodeRequest::Lags(positions) => NodeResponse::Lags(inspector.measure_lags(positions).await),
+        NodeRequest::ReaderProgress(name) => {
+            let protocols = inspector.protocols.read().clone();
+            let queries = Vec::from_iter(
+                protocols.iter().map(|protocol| protocol.pending(&inspector, &name)),
+            );
+            NodeResponse::ReaderProgress(futures_util::future::join_all(queries).await.concat())
         }
-        NodeRequest::Heads(places) => NodeReply::Heads(here.led_heads(places).await),
-        NodeRequest::Pending(name) => {
-            let protocols = here.protocols.read().clone();
-            let asking = Vec::from_iter(protocols.iter().map(|it| it.pending(&here, &name)));
-            NodeReply::Pending(futures_util::future::join_all(asking).await.concat())
-        }
-        NodeRequest::Scan(pending, count) => {
-            NodeReply::Scanned(crate::scan::scan(&here, &pending, count).await?)
-        }
-        NodeRequest::InQueue(name, id, offset) => {
+        NodeRequest::ScanBacklog(progress, message_limit) => NodeResponse::Scanned(
+            crate::scan::scan_backlog(&inspector, &progress, message_limit).await?,
+        ),
+        NodeRequest::StatusInQueue(name, id, offset) => {
             let queue = QueueId { topic: id.topic, partition: id.number };
             let offset = Offset(offset);
-            let excerpt = here.remote.drivers.queues.excerpt(&name, queue, offset, 1).await?;
-            NodeReply::Standings(vec![match excerpt {
-                Some(it) => DeliveryStatus::in_queue(Reader::default(), it.standing(offset)),
+            let excerpt = inspector.remote.drivers.queues.excerpt(&name, queue, offset, 1).await?;
+            NodeResponse::DeliveryStatuses(vec![match excerpt {
+                // The requesting node replaces the empty reader.
+                Some(excerpt) => {
+                    DeliveryStatus::in_queue(Reader::default(), excerpt.standing(offset))
+                }
                 None => DeliveryStatus::new(
                     Reader::default(),
                     State::Unknown,
@@ -67,89 +96,102 @@ pub(crate) async fn answer(here: Arc<Inspector>, ask: NodeRequest) -> Result<Nod
     })
 }
 
-/// Lists the connections of this node that match `selection`. Sleeps for `RATE_TIME` to measure their traffic rates.
-async fn connections(here: &Inspector, selection: &ConnectionFilter) -> NodeReply {
-    let mut all = here.connections.all();
-    all.retain(|it| selection.matches(here.remote.node().id, it));
-    let total = all.len();
-    all.truncate(if selection.is_by_rate { total } else { selection.count });
+/// Lists the connections of this node that match `filter`. Sleeps for `RATE_TIME` to measure their traffic rates.
+async fn report_connections(inspector: &Inspector, filter: &ConnectionFilter) -> NodeResponse {
+    let mut connections = inspector.connections.all();
+    connections.retain(|connection| filter.matches(inspector.remote.node().id, connection));
+    let total = connections.len();
+    // To find the busiest, all have to be measured.
+    if !filter.sorts_by_rate {
+        connections.truncate(filter.limit);
+    }
 
-    let began = here.remote.router.now();
-    let mut measured = Vec::from_iter(all.iter().map(|it| (it, it.traffic())));
-    if !all.is_empty() {
+    let started_at = inspector.remote.router.now();
+    let mut measured =
+        Vec::from_iter(connections.iter().map(|connection| (connection, connection.traffic())));
+    if !connections.is_empty() {
         sleep(RATE_TIME).await;
     }
 
-    let ms =
-        u64::try_from((here.remote.router.now() - began).as_millis()).unwrap_or(u64::MAX).max(1);
+    let elapsed_ms = u64::try_from((inspector.remote.router.now() - started_at).as_millis())
+        .unwrap_or(u64::MAX)
+        .max(1);
+    // Turns the earlier counts of bytes received and sent into rates per second.
     for (connection, bytes) in &mut measured {
-        let now = connection.traffic();
-        *bytes = [0, 1].map(|it| now[it].saturating_sub(bytes[it]) * 1000 / ms);
+        let current_bytes = connection.traffic();
+        *bytes = [0, 1].map(|direction| {
+            current_bytes[direction].saturating_sub(bytes[direction]) * 1000 / elapsed_ms
+        });
     }
 
-    if selection.is_by_rate {
+    if filter.sorts_by_rate {
         measured.sort_by_key(|(_, [received, sent])| Reverse(received + sent));
     }
 
-    let rows = measured.into_iter().take(selection.count).map(|(it, rates)| {
-        let Notes { user, client, host, reads, writes } = it.notes();
-        let [reads, writes] = [reads, writes]
-            .map(|all| all.into_iter().map(|it| (it.name.into(), it.is_topic)).collect());
+    let rows = measured.into_iter().take(filter.limit).map(|(connection, rates)| {
+        let Notes { user, client, host, reads, writes } = connection.notes();
+        let [reads, writes] = [reads, writes].map(|resources| {
+            resources
+                .into_iter()
+                .map(|resource| (resource.name.into(), resource.is_topic))
+                .collect()
+        });
         ConnectionReport {
-            number: it.number,
-            protocol: it.protocol.to_owned(),
-            peer: it.peer,
-            since_ms: it.since_ms,
+            connection_id: connection.number,
+            protocol: connection.protocol.to_owned(),
+            peer: connection.peer,
+            since_ms: connection.since_ms,
             principal: user.as_deref().map(str::to_owned),
-            client: client.as_deref().map(str::to_owned),
-            host: host.as_deref().map(str::to_owned),
-            traffic: it.traffic(),
+            client_id: client.as_deref().map(str::to_owned),
+            vhost: host.as_deref().map(str::to_owned),
+            traffic: connection.traffic(),
             rates,
             reads,
             writes,
         }
     });
 
-    // A proxy's connection may have got another user meanwhile.
-    let is_own = |it: &ConnectionReport| {
-        selection.principal.is_none() || it.principal == selection.principal
+    // A proxy's connection may have got another user during the sleep, so the principal is checked again.
+    let has_requested_user = |report: &ConnectionReport| {
+        filter.principal.is_none() || report.principal == filter.principal
     };
-    NodeReply::Connections(rows.filter(is_own).collect(), total)
+    NodeResponse::Connections(rows.filter(has_requested_user).collect(), total)
 }
 
 impl ConnectionFilter {
-    /// Whether a connection of `node` has the selected protocol and user, and the text in its client id, address or id.
+    /// Whether a connection of `node` has the requested protocol and user, and contains the search text in its client id or address, or has it as its id.
     fn matches(&self, node: NodeId, connection: &Connection) -> bool {
-        if self.protocol.as_ref().is_some_and(|it| it != connection.protocol) {
+        if self.protocol.as_ref().is_some_and(|protocol| protocol != connection.protocol) {
             return false;
         }
-        if self.principal.is_none() && self.text.is_empty() {
+        if self.principal.is_none() && self.search_text.is_empty() {
             return true;
         }
 
         let Notes { user, client, .. } = connection.notes();
-        self.principal.as_deref().is_none_or(|it| user.as_deref() == Some(it))
-            && (client.is_some_and(|it| it.to_lowercase().contains(&self.text))
-                || connection.peer.to_string().contains(&self.text)
-                || self.text == format!("{node}-{}", connection.number))
+        self.principal.as_deref().is_none_or(|principal| user.as_deref() == Some(principal))
+            && (client
+                .is_some_and(|client_id| client_id.to_lowercase().contains(&self.search_text))
+                || connection.peer.to_string().contains(&self.search_text)
+                || self.search_text == format!("{node}-{}", connection.number))
     }
 }
 
-/// Converts an entry of this node's list of drops into a row of the view.
-fn dropped(here: &Inspector, entry: activity::drops::Entry) -> Dropped {
+/// Converts an entry of this node's list of dropped messages and rejected requests into a row for operators.
+fn to_drop_row(inspector: &Inspector, entry: activity::drops::Entry) -> Dropped {
     let age_ms = i64::try_from(entry.at.elapsed().as_millis()).unwrap_or(0);
     Dropped {
-        time: here.remote.now_ms() - age_ms,
-        node: here.remote.node().id.0,
-        protocol: Some(entry.protocol.to_owned()).filter(|it| !it.is_empty()),
+        time: inspector.remote.now_ms() - age_ms,
+        node: inspector.remote.node().id.0,
+        protocol: Some(entry.protocol.to_owned()).filter(|protocol| !protocol.is_empty()),
         reason: entry.reason.to_owned(),
         count: entry.count,
         topic: entry.topic.map(Into::into),
-        partition: entry.place.as_ref().map(|it| it.0),
-        offsets: entry.place.map(|(_, it)| [it.start, it.end - 1]),
-        user: entry.user.as_deref().map(user_of),
+        partition: entry.place.as_ref().map(|(partition, _)| *partition),
+        offsets: entry.place.map(|(_, offsets)| [offsets.start, offsets.end - 1]),
+        user: entry.user.as_deref().map(user_name_of),
         client: entry.client.as_deref().map(str::to_owned),
-        address: entry.peer.map(|it| it.to_string()),
+        address: entry.peer.map(|peer| peer.to_string()),
         detail: entry.detail.into(),
     }
 }

@@ -1,4 +1,4 @@
-//! The subscriptions of the command line, which speaks only Kafka's protocol. The node subscribes in its place, with its rights.
+//! The subscriptions of the command line, which speaks only Kafka's protocol. The node subscribes on its behalf, with its permissions.
 //!
 //! The command asks for messages again and again. Each request says that it has printed the earlier ones, and only then are they
 //! settled. So a command that dies loses no message of a queue.
@@ -16,7 +16,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::limits::{RECEIVE_WAIT, RECEIVED_MAX, SUBSCRIPTION_IDLE_MAX, SUBSCRIPTIONS_MAX};
 
-/// A subscriber stops collecting messages for one answer at this size.
+/// A subscriber stops collecting messages for one response at this size.
 pub const RECEIVED_BYTES_MAX: usize = 256 << 10;
 
 /// A message for the command line.
@@ -35,21 +35,24 @@ mod as_base64 {
     use base64::prelude::{BASE64_STANDARD, Engine};
     use serde::{Deserialize, Deserializer, Serializer};
 
-    pub(super) fn serialize<S: Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_str(&BASE64_STANDARD.encode(bytes))
+    pub(super) fn serialize<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&BASE64_STANDARD.encode(bytes))
     }
 
-    pub(super) fn deserialize<'a, D: Deserializer<'a>>(from: D) -> Result<Vec<u8>, D::Error> {
-        BASE64_STANDARD.decode(String::deserialize(from)?).map_err(serde::de::Error::custom)
+    pub(super) fn deserialize<'a, D: Deserializer<'a>>(
+        deserializer: D,
+    ) -> Result<Vec<u8>, D::Error> {
+        BASE64_STANDARD.decode(String::deserialize(deserializer)?).map_err(serde::de::Error::custom)
     }
 }
 
 /// One subscription in the terms of a protocol.
 pub trait Subscriber: Send + 'static {
-    /// Waits for at least one message, and takes at most `most` from a queue. Cancelling the wait loses nothing.
-    fn next(&mut self, most: u32) -> BoxFuture<'_, Result<Vec<ReceivedMessage>>>;
+    /// Waits for at least one message, and takes at most `max_count` from a queue. Cancelling the wait loses nothing.
+    #[deprecated = "RN:pub:4282089:next:next_messages"]
+    fn next(&mut self, max_count: u32) -> BoxFuture<'_, Result<Vec<ReceivedMessage>>>;
 
-    /// Settles the messages that `next` has returned.
+    /// Settles the messages that `next_messages` has returned.
     fn settle(&mut self) {}
 
     /// Ends when the node wants the subscription closed.
@@ -75,26 +78,27 @@ pub enum NextAction {
     Abandon,
 }
 
-type Request = (NextAction, oneshot::Sender<Result<Vec<ReceivedMessage>>>);
+type ReceiveRequest = (NextAction, oneshot::Sender<Result<Vec<ReceivedMessage>>>);
 
 #[derive(Default)]
 struct Subscriptions {
     /// By principal and token.
-    open: Mutex<HashMap<(String, String), mpsc::Sender<Request>>>,
-    room: Pool,
+    senders: Mutex<HashMap<(String, String), mpsc::Sender<ReceiveRequest>>>,
+    /// Limits the number of subscriptions, in total and for each user.
+    slots: Pool,
 }
 
-/// Opens a subscription for the caller, which lasts until its connection ends. Returns the token for [`receive`].
+/// Opens a subscription (MQTT, AMQP or NATS) on behalf of the command line, which speaks only Kafka's protocol. A task serves it until the command ends it, goes idle, loses its authentication, or disconnects.
 ///
-/// If there are too many subscriptions, fails before `subscribing` runs.
+/// Returns the token for [`receive`]. If there are too many subscriptions, fails before `subscribing` runs.
 pub async fn open(
     agent: &Agent,
     subscribing: impl Future<Output = Result<impl Subscriber>>,
 ) -> Result<String> {
     let gateway = agent.gateway();
-    let (requests, inbox) = mpsc::channel(1);
-    let all = gateway.part_or(Subscriptions::default);
-    let portion = all.room.take(agent.caller(), 1, SUBSCRIPTIONS_MAX).ok_or_else(|| {
+    let (sender, requests_rx) = mpsc::channel(1);
+    let subscriptions = gateway.part_or(Subscriptions::default);
+    let slot = subscriptions.slots.take(agent.caller(), 1, SUBSCRIPTIONS_MAX).ok_or_else(|| {
         Kind::Busy.because("Too many commands subscribe at this node, or too many of this user.")
     })?;
 
@@ -102,72 +106,74 @@ pub async fn open(
     let token = random_text(gateway.env());
     let key = (agent.caller().principal().to_owned(), token.clone());
     let logout = agent.logout();
-    all.open.lock().insert(key.clone(), requests);
+    subscriptions.senders.lock().insert(key.clone(), sender);
 
     let connections = gateway.connections().clone();
-    let number = activity::current_number();
+    let connection_id = activity::current_number();
     let disconnected = async move {
-        while number.is_none_or(|it| connections.is_open(it)) {
+        while connection_id.is_none_or(|id| connections.is_open(id)) {
             sleep(RECEIVE_WAIT).await;
         }
     };
 
     gateway.remote().spawn(async move {
-        let last = tokio::select! {
-            last = serve(&mut *subscriber, inbox) => last,
+        let final_reply = tokio::select! {
+            final_reply = serve_subscription(&mut *subscriber, requests_rx) => final_reply,
             () = logout.ended() => None,
             () = disconnected => None,
         };
-        all.open.lock().remove(&key);
+        subscriptions.senders.lock().remove(&key);
 
-        let closed = subscriber.close().await;
-        drop((subscriber, portion));
-        if let Some(reply) = last {
-            _ = reply.send(closed.map(|()| Vec::new()));
+        let close_result = subscriber.close().await;
+        drop((subscriber, slot));
+        // The command learns of the end only now, when its unsettled messages are released.
+        if let Some(reply) = final_reply {
+            _ = reply.send(close_result.map(|()| Vec::new()));
         }
     });
     Ok(token)
 }
 
-/// Answers the command's requests for messages until the subscription ends. If the command has asked for the end, returns the channel on
-/// which it waits for the last answer.
-async fn serve(
+/// Serves the command line's requests for messages until the subscription ends. A request implies that the earlier messages were printed, so they are settled then.
+///
+/// If the command has asked for the end, returns the channel on which it waits for the last response. Returns `None` after an idle timeout, an eviction or an error.
+async fn serve_subscription(
     subscriber: &mut dyn Subscriber,
-    mut inbox: mpsc::Receiver<Request>,
+    mut requests: mpsc::Receiver<ReceiveRequest>,
 ) -> Option<oneshot::Sender<Result<Vec<ReceivedMessage>>>> {
     loop {
-        let (next, reply) = tokio::select! {
-            request = timeout(SUBSCRIPTION_IDLE_MAX, inbox.recv()) => request??,
+        let (action, reply) = tokio::select! {
+            request = timeout(SUBSCRIPTION_IDLE_MAX, requests.recv()) => request??,
             () = subscriber.evicted() => return None,
         };
-        if !matches!(next, NextAction::Abandon) {
+        if !matches!(action, NextAction::Abandon) {
             subscriber.settle();
         }
 
-        let NextAction::Take(most) = next else { return Some(reply) };
-        let taking = subscriber.next(most.clamp(1, RECEIVED_MAX));
-        let taken = timeout(RECEIVE_WAIT, taking).await.unwrap_or(Ok(Vec::new()));
-        let has_failed = taken.is_err();
-        if reply.send(taken).is_err() || has_failed {
+        let NextAction::Take(max_count) = action else { return Some(reply) };
+        let receiving = subscriber.next(max_count.clamp(1, RECEIVED_MAX));
+        let messages = timeout(RECEIVE_WAIT, receiving).await.unwrap_or(Ok(Vec::new()));
+        let has_failed = messages.is_err();
+        if reply.send(messages).is_err() || has_failed {
             return None;
         }
     }
 }
 
-/// Returns the next messages of the subscription with this token, or an empty list if none arrives within `RECEIVE_WAIT`.
+/// Passes the command line's next action to the subscription with this token. Returns its next messages, or an empty list if none arrives within `RECEIVE_WAIT`. Fails if the subscription has ended.
 pub async fn receive(
     agent: &Agent,
     token: String,
-    next: NextAction,
+    action: NextAction,
 ) -> Result<Vec<ReceivedMessage>> {
     let key = (agent.caller().principal().to_owned(), token);
-    let (reply, answer) = oneshot::channel();
-    let requests = agent.gateway().part_or(Subscriptions::default).open.lock().get(&key).cloned();
-    let asking = async {
-        requests?.send((next, reply)).await.ok()?;
-        answer.await.ok()
+    let (reply, response) = oneshot::channel();
+    let sender = agent.gateway().part_or(Subscriptions::default).senders.lock().get(&key).cloned();
+    let call = async {
+        sender?.send((action, reply)).await.ok()?;
+        response.await.ok()
     };
-    asking.await.unwrap_or_else(|| {
+    call.await.unwrap_or_else(|| {
         Err(unavailable(format_args!(
             "The subscription has ended: the node stops, the authentication or the connection has ended, or the output was blocked for {} seconds.",
             SUBSCRIPTION_IDLE_MAX.as_secs()

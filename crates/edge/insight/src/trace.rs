@@ -1,7 +1,6 @@
 //! What has become of a message: where it is stored, and where it is for each reader.
 //!
-//! It searches the topics that the caller may read, and asks the readers for their present state. So it knows no times but that of
-//! the record, and cannot tell a settled message from one that its reader began behind.
+//! It searches the topics that the caller may read, and asks the readers for their present state. So it knows no times but that of the record, and cannot tell a settled message from one that was written before its reader began.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -18,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::drops::{self, Dropped};
 use crate::limits::{AT_ONCE, MATCHES_MAX, SEARCH_TIME};
-use crate::nodes::{NodeReply, NodeRequest, ask_all};
+use crate::nodes::{NodeRequest, NodeResponse, call_all_nodes};
 use crate::protocol::{DeliveryStatus, MessageLocation, Need, Reader, State};
 
 /// What to look for.
@@ -47,6 +46,7 @@ pub struct Trace {
 /// A stored message, or its state in one group, queue or session.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "http", derive(schemars::JsonSchema), schemars(rename = "TraceEvent"))]
+#[deprecated = "RN:pub:5042714:Event:TraceEvent"]
 pub struct Event {
     /// The timestamp of the record, or the time of a drop.
     pub time: Option<i64>,
@@ -71,218 +71,230 @@ pub struct Event {
 }
 
 /// What a dead letter says about the message that it stands for.
-struct DeadLetter {
-    source: Source,
+struct DeadLetterInfo {
+    source: SourcePosition,
     /// The group that dead-lettered the message.
     group: Option<String>,
-    attempt: Option<i16>,
-    time: i64,
+    delivery_count: Option<i16>,
+    timestamp: i64,
     /// Where the dead letter is and why, for a person.
     detail: String,
 }
 
 /// Where the original of a dead letter is stored.
-struct Source {
+struct SourcePosition {
     topic: String,
     partition: i32,
     offset: i64,
 }
 
-impl Source {
+impl SourcePosition {
     fn is_at(&self, topic: &str, partition: i32, offset: i64) -> bool {
         self.topic == topic && self.partition == partition && self.offset == offset
     }
 }
 
-/// Searches for a message, and asks the readers of each match what has become of it.
+/// Traces a message: searches the topics for its key or id, and reports for each match where it is stored, and its delivery state in each reader (group, queue or session).
 #[env::boxed]
+#[deprecated = "RN:pub:1876647:follow:trace_message"]
 pub async fn follow(agent: &Agent, query: ViewQuery) -> Result<Trace> {
     Kind::Invalid.unless(!query.id.is_empty(), "The id is empty.")?;
 
-    let (found, complete) = search(agent, &query).await?;
-    let asking = found.iter().map(|(topic, stored)| standings(agent, location_of(topic, stored)));
-    let answers: Vec<_> = stream::iter(Vec::from_iter(asking)).buffered(AT_ONCE).collect().await;
+    let (matches, complete) = search_messages(agent, &query).await?;
+    let lookups = matches
+        .iter()
+        .map(|(topic, message)| collect_delivery_statuses(agent, location_of(topic, message)));
+    let results: Vec<_> = stream::iter(Vec::from_iter(lookups)).buffered(AT_ONCE).collect().await;
 
     // A message that a reader is done with may have become a dead letter, or been dropped.
-    let letter_topics: BTreeSet<_> = answers
+    let dead_letter_topics: BTreeSet<_> = results
         .iter()
-        .flat_map(|(standings, _)| standings)
-        .filter(|standing| standing.state == State::Done)
-        .flat_map(|standing| &standing.reader.letter_topics)
+        .flat_map(|(statuses, _)| statuses)
+        .filter(|status| status.state == State::Done)
+        .flat_map(|status| &status.reader.letter_topics)
         .collect();
-    let mut letters: Vec<_> =
-        found.iter().filter_map(|(topic, stored)| dead_letter_in(&topic.name, stored)).collect();
-    let reading = read_dead_letters(agent, letter_topics, &found, &mut letters);
-    let complete = timeout(SEARCH_TIME, reading).await.is_some() && complete;
-    let (drops, silent) = drops::of_visible_topics(agent).await;
+    let mut dead_letters: Vec<_> = matches
+        .iter()
+        .filter_map(|(topic, message)| parse_dead_letter(&topic.name, message))
+        .collect();
+    let reading = read_dead_letters(agent, dead_letter_topics, &matches, &mut dead_letters);
+    let has_read_dead_letters = timeout(SEARCH_TIME, reading).await.is_some();
+    let complete = has_read_dead_letters && complete;
+    let (drops, unresponsive_nodes) = drops::collect_visible_drops(agent).await;
 
-    let missing = answers.iter().flat_map(|(_, missing)| missing).copied().chain(silent);
+    let missing =
+        results.iter().flat_map(|(_, missing)| missing).copied().chain(unresponsive_nodes);
     let missing_nodes = BTreeSet::from_iter(missing).into_iter().collect();
 
     let mut items = Vec::new();
-    for ((topic, stored), (standings, _)) in found.iter().zip(answers) {
-        let place = Event {
+    for ((topic, message), (statuses, _)) in matches.iter().zip(results) {
+        let base_event = Event {
             topic: topic.name.to_string(),
-            partition: stored.partition,
-            offset: stored.offset,
-            time: Some(stored.timestamp),
+            partition: message.partition,
+            offset: message.offset,
+            time: Some(message.timestamp),
             ..Event::default()
         };
 
-        let source = dead_letter_in(&topic.name, stored)
-            .map(|letter| letter.source)
+        let source = parse_dead_letter(&topic.name, message)
+            .map(|dead_letter| dead_letter.source)
             .filter(|source| agent.may(Action::Describe, Resource::topic(&source.topic)));
         let detail = match source {
-            Some(Source { topic, partition, offset }) => {
-                let reason = messages::text(&stored.entry().record(), &format!("{PREFIX}message"))
+            Some(SourcePosition { topic, partition, offset }) => {
+                let reason = messages::text(&message.entry().record(), &format!("{PREFIX}message"))
                     .map(str::to_owned);
                 format!(
                     "a dead letter of {topic}:{partition} at offset {offset}: {}",
                     reason.unwrap_or_default()
                 )
             }
-            None if standings.is_empty() => "no reader that you may see is known".to_owned(),
+            None if statuses.is_empty() => "no reader that you may see is known".to_owned(),
             None => String::new(),
         };
-        items.push(Event { event: "stored".to_owned(), detail, ..place.clone() });
-        items.extend(standings.into_iter().map(|it| event(&place, it, &letters, &drops)));
+        items.push(Event { event: "stored".to_owned(), detail, ..base_event.clone() });
+        items.extend(
+            statuses
+                .into_iter()
+                .map(|status| reader_event(&base_event, status, &dead_letters, &drops)),
+        );
     }
     Ok(Trace { items, complete, missing_nodes })
 }
 
-/// What readers need to know about a stored message to tell its state.
-fn location_of(topic: &TopicImage, stored: &Stored) -> MessageLocation {
-    let entry = stored.entry();
+/// Describes a stored message for a query about its delivery state. MQTT sessions also need its key and its QoS for that.
+fn location_of(topic: &TopicImage, message: &Stored) -> MessageLocation {
+    let entry = message.entry();
     let record = entry.record();
     MessageLocation {
         topic: topic.name.clone(),
-        partition: PartitionId::of(topic, stored.partition),
-        offset: Some(stored.offset),
+        partition: PartitionId::of(topic, message.partition),
+        offset: Some(message.offset),
         key: record.key.map(<[u8]>::to_vec),
         has_qos_0: messages::text(&record, "mqtt.qos") == Some("0"),
     }
 }
 
-/// Finds the newest matches, and returns them oldest first. Also returns whether those are all matches.
-async fn search(
+/// Searches for the records with the query's key or id, in its topic or else in all that the caller may read. Returns the newest `MATCHES_MAX`, oldest first, and whether there can be no others.
+async fn search_messages(
     agent: &Agent,
     query: &ViewQuery,
 ) -> Result<(Vec<(Arc<TopicImage>, Stored)>, bool)> {
     let gateway = agent.gateway();
-    let sought = SearchQuery::ever(Term::Any(query.id.clone()), MATCHES_MAX + 1);
+    // One more than is shown, to notice that there are too many.
+    let search_query = SearchQuery::ever(Term::Any(query.id.clone()), MATCHES_MAX + 1);
     let topics = match &query.topic {
         Some(name) => {
             agent.require(Action::Read, Resource::topic(name))?;
             vec![gateway.topic(name)?]
         }
         None => {
-            let is_searched = |it: &&Arc<TopicImage>| {
-                !it.internal
-                    && ![LEDGER, broker::access::TRACE_TOPIC].contains(&&*it.name)
-                    && agent.may(Action::Read, Resource::topic(&it.name))
+            let is_searched = |topic: &&Arc<TopicImage>| {
+                !topic.internal
+                    && ![LEDGER, broker::access::TRACE_TOPIC].contains(&&*topic.name)
+                    && agent.may(Action::Read, Resource::topic(&topic.name))
             };
             gateway.image().topics().filter(is_searched).cloned().collect()
         }
     };
 
     let router = &gateway.remote().router;
-    let sought = &sought;
-    let until = router.now() + SEARCH_TIME;
-    let searching = topics.into_iter().map(|topic| async move {
-        let left = until.checked_sub(router.now())?;
-        Some((agent.find(&topic, sought, left).await.ok()?, topic))
+    let search_query = &search_query;
+    let deadline = router.now() + SEARCH_TIME;
+    let searches = topics.into_iter().map(|topic| async move {
+        let time_left = deadline.checked_sub(router.now())?;
+        Some((agent.find(&topic, search_query, time_left).await.ok()?, topic))
     });
 
-    let mut searching = stream::iter(Vec::from_iter(searching)).buffer_unordered(AT_ONCE);
-    let mut all = Vec::new();
+    let mut searches = stream::iter(Vec::from_iter(searches)).buffer_unordered(AT_ONCE);
+    let mut matches = Vec::new();
     let mut is_complete = true;
-    while let Some(outcome) = searching.next().await {
-        let Some((found, topic)) = outcome else {
+    while let Some(outcome) = searches.next().await {
+        let Some((result, topic)) = outcome else {
+            // This topic has failed, or the time has run out.
             is_complete = false;
             continue;
         };
-        is_complete &= found.is_complete;
+        is_complete &= result.is_complete;
 
-        all.extend(found.messages.into_iter().map(|stored| (topic.clone(), stored)));
-        all.sort_by_key(|(_, stored)| {
-            let is_dead_letter = dead_letter_in("", stored).is_some();
-            Reverse((stored.timestamp, is_dead_letter, stored.offset))
+        matches.extend(result.messages.into_iter().map(|message| (topic.clone(), message)));
+        // Newest first. With equal timestamps, a dead letter counts as newer than its original.
+        matches.sort_by_key(|(_, message)| {
+            let is_dead_letter = parse_dead_letter("", message).is_some();
+            Reverse((message.timestamp, is_dead_letter, message.offset))
         });
-        is_complete &= all.len() <= MATCHES_MAX;
-        all.truncate(MATCHES_MAX);
+        is_complete &= matches.len() <= MATCHES_MAX;
+        matches.truncate(MATCHES_MAX);
     }
 
-    all.reverse();
-    Ok((all, is_complete))
+    matches.reverse();
+    Ok((matches, is_complete))
 }
 
-/// Asks all nodes for a message's state at each reader that the caller may see. Also returns the nodes that did not answer.
-pub(crate) async fn standings(
+/// Asks all nodes for a message's delivery state in each reader (group, queue or session) that the caller may see. Also returns the nodes that did not respond.
+pub(crate) async fn collect_delivery_statuses(
     agent: &Agent,
     location: MessageLocation,
 ) -> (Vec<DeliveryStatus>, Vec<i32>) {
-    let answers = ask_all(agent, &NodeRequest::Standings(location)).await;
-    let all = answers.replies.into_iter().flat_map(|(_, reply)| match reply {
-        NodeReply::Standings(standings) => standings,
+    let responses = call_all_nodes(agent, &NodeRequest::DeliveryStatuses(location)).await;
+    let statuses = responses.by_node.into_iter().flat_map(|(_, reply)| match reply {
+        NodeResponse::DeliveryStatuses(node_statuses) => node_statuses,
         _ => Vec::new(),
     });
-    let is_shown = |standing: &DeliveryStatus| {
-        let Reader { backlog, need, .. } = &standing.reader;
-        need.is_met(agent, &backlog.reader, backlog.topic.as_deref())
-    };
-    let mut all = Vec::from_iter(all.filter(is_shown));
-    all.sort_by_cached_key(|it| (it.reader.backlog.kind.clone(), it.reader.backlog.reader.clone()));
-    (all, answers.missing)
+    let mut statuses = Vec::from_iter(statuses.filter(|status| status.reader.is_visible_to(agent)));
+    statuses.sort_by_cached_key(|status| {
+        (status.reader.backlog.kind.clone(), status.reader.backlog.reader.clone())
+    });
+    (statuses, responses.missing_nodes)
 }
 
-/// Reads the dead-letter headers of a record in `topic`. `None` if the record is not a dead letter.
-fn dead_letter_in(topic: &str, stored: &Stored) -> Option<DeadLetter> {
-    let entry = stored.entry();
+/// Parses the dead-letter headers (KIP-1191) of a record in `topic`. `None` if the record is not a dead letter.
+fn parse_dead_letter(topic: &str, message: &Stored) -> Option<DeadLetterInfo> {
+    let entry = message.entry();
     let record = entry.record();
-    let text = |name: &str| messages::text(&record, &format!("{PREFIX}{name}"));
-    Some(DeadLetter {
-        source: Source {
-            topic: text("topic")?.to_owned(),
-            partition: text("partition")?.parse().ok()?,
-            offset: text("offset")?.parse().ok()?,
+    let header_text = |name: &str| messages::text(&record, &format!("{PREFIX}{name}"));
+    Some(DeadLetterInfo {
+        source: SourcePosition {
+            topic: header_text("topic")?.to_owned(),
+            partition: header_text("partition")?.parse().ok()?,
+            offset: header_text("offset")?.parse().ok()?,
         },
-        group: text("group").map(str::to_owned),
-        attempt: text("delivery.count").and_then(|it| it.parse().ok()),
-        time: stored.timestamp,
-        detail: format!("in {topic}: {}", text("message").unwrap_or_default()),
+        group: header_text("group").map(str::to_owned),
+        delivery_count: header_text("delivery.count").and_then(|count| count.parse().ok()),
+        timestamp: message.timestamp,
+        detail: format!("in {topic}: {}", header_text("message").unwrap_or_default()),
     })
 }
 
-/// Reads dead-letter topics, and adds the dead letters of the `found` messages to `letters`.
+/// Reads the dead-letter `topics` in full, and adds each record that refers to one of the `matches` to `dead_letters`. Skips a topic that the caller may not read, or that fails.
 ///
-/// A search can miss these: a dead letter without a copy of its record has neither key nor id.
+/// A search by key or id can miss these, because a dead letter without a copy of its record has neither.
 async fn read_dead_letters(
     agent: &Agent,
     topics: BTreeSet<&String>,
-    found: &[(Arc<TopicImage>, Stored)],
-    letters: &mut Vec<DeadLetter>,
+    matches: &[(Arc<TopicImage>, Stored)],
+    dead_letters: &mut Vec<DeadLetterInfo>,
 ) {
-    for name in topics.into_iter().filter(|it| agent.may(Action::Read, Resource::topic(it))) {
+    for name in topics.into_iter().filter(|name| agent.may(Action::Read, Resource::topic(name))) {
         let Ok(topic) = agent.gateway().topic(name) else { continue };
-        let Ok(mut open) = Box::pin(agent.letters(&topic, Some)).await else { continue };
-        while let Ok(Some(read)) = open.read().await {
-            let Some(letter) = read else { continue };
-            let source = Source {
-                topic: letter.source.topic.to_string(),
-                partition: letter.source.partition,
-                offset: letter.source_offset.0,
+        let Ok(mut cursor) = Box::pin(agent.letters(&topic, Some)).await else { continue };
+        while let Ok(Some(record)) = cursor.read().await {
+            let Some(dead_letter) = record else { continue };
+            let source = SourcePosition {
+                topic: dead_letter.source.topic.to_string(),
+                partition: dead_letter.source.partition,
+                offset: dead_letter.source_offset.0,
             };
-            let is_of_match = found
-                .iter()
-                .any(|(topic, stored)| source.is_at(&topic.name, stored.partition, stored.offset));
-            if is_of_match {
-                let detail = format!("in {name}: {}", letter.reason.unwrap_or_default());
-                let attempt = letter.deliveries.and_then(|it| it.try_into().ok());
-                letters.push(DeadLetter {
+            let refers_to_match = matches.iter().any(|(topic, message)| {
+                source.is_at(&topic.name, message.partition, message.offset)
+            });
+            if refers_to_match {
+                let detail = format!("in {name}: {}", dead_letter.reason.unwrap_or_default());
+                let delivery_count = dead_letter.deliveries.and_then(|count| count.try_into().ok());
+                dead_letters.push(DeadLetterInfo {
                     source,
-                    group: letter.group,
-                    attempt,
-                    time: letter.record.timestamp.0,
+                    group: dead_letter.group,
+                    delivery_count,
+                    timestamp: dead_letter.record.timestamp.0,
                     detail,
                 });
             }
@@ -290,15 +302,22 @@ async fn read_dead_letters(
     }
 }
 
-/// Describes the state of the message at `place` for one reader. A dead letter or a drop explains a message that is done.
-fn event(
-    place: &Event,
-    standing: DeliveryStatus,
-    letters: &[DeadLetter],
+/// Builds the trace event for one reader (a group, queue or session) from its delivery state. `message` gives the topic, partition, offset and time of the record.
+///
+/// If the reader is done with the message, a matching dead letter or drop says how it ended.
+fn reader_event(
+    message: &Event,
+    status: DeliveryStatus,
+    dead_letters: &[DeadLetterInfo],
     drops: &[Dropped],
 ) -> Event {
-    let DeliveryStatus { reader: Reader { backlog, need, .. }, state, attempt, holder, detail } =
-        standing;
+    let DeliveryStatus {
+        reader: Reader { backlog, need: required_permission, .. },
+        state,
+        attempt: delivery_count,
+        holder,
+        detail,
+    } = status;
     let name = match state {
         State::Waiting => "waiting",
         State::Held => "held",
@@ -309,30 +328,30 @@ fn event(
 
     let is_idle = state == State::Waiting && backlog.consumers == Some(0);
     let texts = [&*detail, if is_idle { "no consumer is connected" } else { "" }];
-    let detail = Vec::from_iter(texts.into_iter().filter(|it| !it.is_empty())).join("; ");
+    let detail = Vec::from_iter(texts.into_iter().filter(|text| !text.is_empty())).join("; ");
 
-    // A topic has at most one queue, so the dead letters and drops without a group are its own.
-    let is_own = |group: Option<&str>| {
+    // A topic has at most one AMQP queue, which is the kind of reader that needs only the topic's permission. So the dead letters and drops without a group are that queue's.
+    let explains_done_state = |group: Option<&str>| {
         let is_of_reader = match group {
-            Some(group) => need == Need::Group && group == backlog.reader,
-            None => need == Need::Topic,
+            Some(group) => required_permission == Need::Group && group == backlog.reader,
+            None => required_permission == Need::Topic,
         };
         state == State::Done && is_of_reader
     };
 
     // What is older than the record belongs to an earlier topic of this name.
-    let is_later = |time: i64| Some(time) >= place.time;
-    let letter = letters.iter().find(|letter| {
-        is_later(letter.time)
-            && is_own(letter.group.as_deref())
-            && letter.source.is_at(&place.topic, place.partition, place.offset)
+    let is_after_message = |time: i64| Some(time) >= message.time;
+    let dead_letter = dead_letters.iter().find(|dead_letter| {
+        is_after_message(dead_letter.timestamp)
+            && explains_done_state(dead_letter.group.as_deref())
+            && dead_letter.source.is_at(&message.topic, message.partition, message.offset)
     });
     let dropped = drops.iter().find(|dropped| {
-        is_later(dropped.time)
-            && is_own(None)
-            && dropped.topic.as_ref() == Some(&place.topic)
-            && dropped.partition == Some(place.partition)
-            && dropped.offsets.is_some_and(|[first, last]| (first..=last).contains(&place.offset))
+        is_after_message(dropped.time)
+            && explains_done_state(None)
+            && dropped.topic.as_ref() == Some(&message.topic)
+            && dropped.partition == Some(message.partition)
+            && dropped.offsets.is_some_and(|[first, last]| (first..=last).contains(&message.offset))
     });
 
     let mut event = Event {
@@ -340,16 +359,16 @@ fn event(
         event: name.to_owned(),
         kind: Some(backlog.kind),
         reader: Some(backlog.reader),
-        attempt,
+        attempt: delivery_count,
         client: holder,
         detail,
-        ..place.clone()
+        ..message.clone()
     };
-    if let Some(letter) = letter {
+    if let Some(dead_letter) = dead_letter {
         event.event = "dead letter".to_owned();
-        event.time = Some(letter.time);
-        event.attempt = letter.attempt;
-        event.detail = letter.detail.clone();
+        event.time = Some(dead_letter.timestamp);
+        event.attempt = dead_letter.delivery_count;
+        event.detail = dead_letter.detail.clone();
     } else if let Some(dropped) = dropped {
         event.event = "dropped".to_owned();
         event.time = Some(dropped.time);

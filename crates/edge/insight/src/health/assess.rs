@@ -13,69 +13,70 @@ use super::problems::*;
 use super::report::NodeReport;
 
 /// A group falls behind if its lag is above this, and has grown at each of the last points of its history.
-const LAG_MIN: i64 = 1000;
-const GROWING_POINTS: usize = 6;
+const GROWING_LAG_MIN: i64 = 1000;
+const GROWING_LAG_SAMPLES: usize = 6;
 /// So many voters survive the loss of one.
 const VOTERS_MIN: usize = 3;
 
-/// What the checks look at.
+/// What the health checks look at.
 #[derive(Clone, Copy)]
-pub(super) struct Evidence<'a> {
+pub(super) struct CheckInput<'a> {
     /// The caller, who sees only the topics and groups that it may describe.
     pub agent: &'a Agent,
-    pub survey: &'a Survey,
-    pub reports: &'a [NodeReport],
+    pub cluster_stats: &'a Survey,
+    pub node_reports: &'a [NodeReport],
 }
 
 /// Looks for one family of problems.
-pub(super) struct Check {
+pub(super) struct HealthCheck {
     /// What holds if the check finds nothing.
     pub name: &'static str,
-    run: fn(Evidence<'_>, &mut Findings),
+    run: fn(CheckInput<'_>, &mut Findings),
 }
 
-pub(super) const CHECKS: [Check; 6] = [
-    Check { name: "All nodes answer, and a majority has a controller", run: nodes },
-    Check { name: "Every partition has a leader and its replicas", run: partitions },
-    Check { name: "All disks work and have room", run: disks },
-    Check { name: "Groups keep up with their topics", run: groups },
-    Check { name: "No dead letter is open", run: letters },
-    Check {
+pub(super) const HEALTH_CHECKS: [HealthCheck; 6] = [
+    HealthCheck { name: "All nodes answer, and a majority has a controller", run: check_nodes },
+    HealthCheck { name: "Every partition has a leader and its replicas", run: check_partitions },
+    HealthCheck { name: "All disks work and have room", run: check_disks },
+    HealthCheck { name: "Groups keep up with their topics", run: check_groups },
+    HealthCheck { name: "No dead letter is open", run: check_dead_letters },
+    HealthCheck {
         name: "This node's listeners are protected, and its certificates are valid",
-        run: security,
+        run: check_security,
     },
 ];
 
-/// Runs all checks. Returns the findings, and the names of the checks that have passed.
-pub(super) fn assess(evidence: Evidence<'_>) -> (Findings, Vec<&'static str>) {
-    let Evidence { agent, reports, .. } = evidence;
+/// Runs all health checks, and adds the problems that single nodes have reported. Returns the findings, and the names of the checks that have passed.
+pub(super) fn run_checks(input: CheckInput<'_>) -> (Findings, Vec<&'static str>) {
+    let CheckInput { agent, node_reports: reports, .. } = input;
     let mut findings = Findings::default();
     let mut passed = Vec::new();
-    for Check { name, run } in CHECKS {
-        let known = findings.all.len();
-        run(evidence, &mut findings);
-        if findings.all.iter().skip(known).all(Finding::is_outside_checks) {
+    for HealthCheck { name, run } in HEALTH_CHECKS {
+        let count_before = findings.all.len();
+        run(input, &mut findings);
+        let mut new_findings = findings.all.iter().skip(count_before);
+        if new_findings.all(Finding::is_unrelated_to_checks) {
             passed.push(name);
         }
     }
 
     for finding in reports.iter().flat_map(|report| &report.findings) {
-        // The answering node has its problems with the bucket in its condition too.
+        // `check_nodes` has already added this node's own problems with the object store.
         if !findings.all.contains(finding) {
             findings.all.push(finding.clone());
         }
     }
-    // Several nodes may have refused the same client.
+    // Several nodes may have rejected the same client, so the set removes duplicates.
     for summary in BTreeSet::from_iter(reports.iter().flat_map(|report| &report.outdated_clients)) {
-        findings.add(OUTDATED, summary.clone());
+        findings.add(CLIENT_OUTDATED, summary.clone());
     }
-    mirrors::report(&agent.gateway().image(), reports, &mut findings);
-    policy::report(agent, &mut findings);
+    mirrors::check_mirrors(&agent.gateway().image(), reports, &mut findings);
+    policy::check_acls_and_quotas(agent, &mut findings);
     (findings, passed)
 }
 
-/// Reports the problems of the quorum, nodes that are down, drained or silent, and too few voters.
-fn nodes(Evidence { agent, survey, .. }: Evidence<'_>, findings: &mut Findings) {
+/// Reports the problems of the metadata quorum, nodes that are down, drained or not responding, and too few voters.
+fn check_nodes(CheckInput { agent, cluster_stats, .. }: CheckInput<'_>, findings: &mut Findings) {
     let gateway = agent.gateway();
     let image = gateway.image();
     findings.all.extend(gateway.condition().problems.into_iter().map(Finding::from));
@@ -89,12 +90,14 @@ fn nodes(Evidence { agent, survey, .. }: Evidence<'_>, findings: &mut Findings) 
             findings.add(NODE_DOWN, format!("Node {} is down.", node.id));
         } else if image.service(node.id) == broker::Service::Drained {
             findings.add(
-                DRAINED,
+                NODE_DRAINED,
                 format!("Node {} is drained, so it leads only where no other node can.", node.id),
             );
-        } else if survey.missing.contains(&node.id.0) {
-            findings
-                .add(NODE_SILENT, format!("Node {} has not reported all its figures.", node.id));
+        } else if cluster_stats.missing.contains(&node.id.0) {
+            findings.add(
+                NODE_UNRESPONSIVE,
+                format!("Node {} has not reported all its figures.", node.id),
+            );
         }
     }
 
@@ -110,40 +113,56 @@ fn nodes(Evidence { agent, survey, .. }: Evidence<'_>, findings: &mut Findings) 
     }
 }
 
-/// Reports the partitions that lack in-sync replicas, acknowledge nothing, or that their preferred replica does not lead.
-fn partitions(Evidence { agent, survey, reports }: Evidence<'_>, findings: &mut Findings) {
-    for (problem, count, which) in [
-        (UNDER_MIN, survey.counts.under_min_in_sync, "that refuse records for lack of replicas"),
-        (UNDER_REPLICATED, survey.counts.under_replicated, "with a replica that is not in sync"),
-        (NOT_PREFERRED, survey.counts.not_preferred, "that their preferred replica does not lead"),
+/// Reports the partitions that lack in-sync replicas, that acknowledge no records, or whose leader is not the preferred replica.
+fn check_partitions(
+    CheckInput { agent, cluster_stats, node_reports: reports }: CheckInput<'_>,
+    findings: &mut Findings,
+) {
+    for (problem, count, description) in [
+        (
+            UNDER_MIN_ISR,
+            cluster_stats.counts.under_min_in_sync,
+            "that refuse records for lack of replicas",
+        ),
+        (
+            UNDER_REPLICATED,
+            cluster_stats.counts.under_replicated,
+            "with a replica that is not in sync",
+        ),
+        (
+            LEADER_NOT_PREFERRED,
+            cluster_stats.counts.not_preferred,
+            "that their preferred replica does not lead",
+        ),
     ] {
         if count > 0 {
             findings.add(
                 problem,
-                format!("Partitions {which}: {count}, including those of internal topics."),
+                format!("Partitions {description}: {count}, including those of internal topics."),
             );
         }
     }
 
-    for NodeReport { node, stuck_partitions: stuck, .. } in reports {
-        if !stuck.is_empty() {
-            let visible =
-                stuck.iter().find(|(topic, _)| agent.may(Action::Describe, Resource::topic(topic)));
-            let example = visible
-                .map(|(topic, number)| format!(", such as {topic}-{number}"))
+    for NodeReport { node, stuck_partitions, .. } in reports {
+        if !stuck_partitions.is_empty() {
+            let first_visible = stuck_partitions
+                .iter()
+                .find(|(topic, _)| agent.may(Action::Describe, Resource::topic(topic)));
+            let example = first_visible
+                .map(|(topic, index)| format!(", such as {topic}-{index}"))
                 .unwrap_or_default();
-            let count = stuck.len();
+            let count = stuck_partitions.len();
             let summary =
                 format!("Partitions of node {node} that acknowledge no records: {count}{example}.");
-            findings.add(STUCK, summary);
+            findings.add(PARTITION_STUCK, summary);
         }
     }
 }
 
 /// Reports the disks that have failed, are full, or have less than 10 % free.
-fn disks(Evidence { survey, .. }: Evidence<'_>, findings: &mut Findings) {
-    for (node, figures) in &survey.nodes {
-        for disk in &figures.disks {
+fn check_disks(CheckInput { cluster_stats, .. }: CheckInput<'_>, findings: &mut Findings) {
+    for (node, node_stats) in &cluster_stats.nodes {
+        for disk in &node_stats.disks {
             let name = format!("{} on node {node}", disk.path);
             if let Some(error) = &disk.error {
                 findings.add(DISK_FAILED, format!("{name} has failed: {error}"));
@@ -156,14 +175,17 @@ fn disks(Evidence { survey, .. }: Evidence<'_>, findings: &mut Findings) {
     }
 }
 
-/// Reports the groups that lost records to retention, that have a lag and no members, whose lag keeps growing, or whose members differ.
-fn groups(Evidence { agent, survey, reports }: Evidence<'_>, findings: &mut Findings) {
-    let is_growing = |name| {
+/// Reports the groups that lost records to retention, that have a lag and no members, whose lag keeps growing, or whose members' subscriptions differ. Skips what the caller may not describe.
+fn check_groups(
+    CheckInput { agent, cluster_stats, node_reports: reports }: CheckInput<'_>,
+    findings: &mut Findings,
+) {
+    let is_lag_growing = |name| {
         let lags = agent.gateway().surveyor().history.lock().lag(name);
-        lags.last_chunk::<GROWING_POINTS>()
-            .is_some_and(|last| last.is_sorted_by(|(_, earlier), (_, later)| earlier < later))
+        lags.last_chunk::<GROWING_LAG_SAMPLES>()
+            .is_some_and(|samples| samples.is_sorted_by(|(_, earlier), (_, later)| earlier < later))
     };
-    for group @ Group { name, lag, .. } in &survey.groups {
+    for group @ Group { name, lag, .. } in &cluster_stats.groups {
         let is_visible = agent.may(Action::Describe, Resource::group(name))
             && group
                 .topics
@@ -173,40 +195,48 @@ fn groups(Evidence { agent, survey, reports }: Evidence<'_>, findings: &mut Find
             continue;
         }
 
-        let known = findings.all.len();
-        if let Some(topic) = overtaken_in(group, survey) {
+        let count_before = findings.all.len();
+        if let Some(topic) = find_topic_with_missed_records(group, cluster_stats) {
             findings.add(
-                OVERTAKEN,
+                GROUP_MISSED_RECORDS,
                 format!("Records of '{topic}' were deleted before the group '{name}' read them."),
             );
         } else if *lag > 0 && group.members == 0 {
-            findings.add(IDLE, format!("The group '{name}' has a lag of {lag} and no members."));
-        } else if *lag > LAG_MIN && is_growing(name) {
+            findings
+                .add(GROUP_IDLE, format!("The group '{name}' has a lag of {lag} and no members."));
+        } else if *lag > GROWING_LAG_MIN && is_lag_growing(name) {
             findings.add(
-                BEHIND,
+                GROUP_FALLS_BEHIND,
                 format!("The group '{name}' has a lag of {lag}, which keeps growing."),
             );
         }
 
-        // Clients choose the name, and people paste the command into a shell.
-        let is_plain = name.starts_with(char::is_alphanumeric)
-            && name.chars().all(|it| it.is_ascii_alphanumeric() || "._-".contains(it));
-        if is_plain && let Some(added) = findings.all.get_mut(known) {
-            added.command = GROUP.map(|it| it.replace("GROUP", name));
+        // The suggested command gets the group's name only if that is safe: clients choose the name, and people paste the command into a shell.
+        let is_shell_safe = name.starts_with(char::is_alphanumeric)
+            && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
+        if is_shell_safe && let Some(new_finding) = findings.all.get_mut(count_before) {
+            new_finding.command =
+                DESCRIBE_GROUP_COMMAND.map(|command| command.replace("GROUP", name));
         }
     }
 
-    for (name, how) in reports.iter().flat_map(|report| &report.mixed_groups) {
+    for (name, mismatch) in reports.iter().flat_map(|report| &report.mismatched_groups) {
         if agent.may(Action::Describe, Resource::group(name)) {
-            findings.add(MIXED, format!("The group '{name}' is mixed: {how}."));
+            findings.add(
+                GROUP_SUBSCRIPTION_MISMATCH,
+                format!("The group '{name}' is mixed: {mismatch}."),
+            );
         }
     }
 }
 
-/// Reports the topics that have open dead letters.
-fn letters(Evidence { agent, survey, .. }: Evidence<'_>, findings: &mut Findings) {
-    for topic in survey.image.topics() {
-        if let Some(count @ 1..) = survey.topic(topic.id).open_letters
+/// Reports the topics with dead letters that were neither redriven nor discarded.
+fn check_dead_letters(
+    CheckInput { agent, cluster_stats, .. }: CheckInput<'_>,
+    findings: &mut Findings,
+) {
+    for topic in cluster_stats.image.topics() {
+        if let Some(count @ 1..) = cluster_stats.topic(topic.id).open_letters
             && agent.may(Action::Describe, Resource::topic(&topic.name))
         {
             findings.add(DEAD_LETTERS, format!("Open dead letters in '{}': {count}.", topic.name));
@@ -214,24 +244,32 @@ fn letters(Evidence { agent, survey, .. }: Evidence<'_>, findings: &mut Findings
     }
 }
 
-/// A topic in which records were deleted before the group read them.
-fn overtaken_in<'a>(group: &'a Group, survey: &Survey) -> Option<&'a str> {
+/// Finds a topic in which records were deleted before the group read them: a committed offset is below the log start offset.
+fn find_topic_with_missed_records<'a>(group: &'a Group, cluster_stats: &Survey) -> Option<&'a str> {
     group.topics.iter().find_map(|(topic, positions)| {
-        let figures = survey.topic(survey.image.topic(topic)?.id);
+        let topic_stats = cluster_stats.topic(cluster_stats.image.topic(topic)?.id);
         positions
             .iter()
-            .any(|at| figures.extent(at.partition).is_some_and(|it| at.offset < it.start))
+            .any(|position| {
+                topic_stats
+                    .extent(position.partition)
+                    .is_some_and(|log_range| position.offset < log_range.start)
+            })
             .then_some(&**topic)
     })
 }
 
-/// Reports listeners that need no authentication, and certificates that expire or were refused.
-fn security(Evidence { agent, reports, .. }: Evidence<'_>, findings: &mut Findings) {
+/// Reports listeners that need no authentication, and certificates that expire soon or that a node has rejected on renewal.
+fn check_security(
+    CheckInput { agent, node_reports: reports, .. }: CheckInput<'_>,
+    findings: &mut Findings,
+) {
     let guard = agent.gateway().guard();
     let config = agent.gateway().config();
-    let is_open = guard.permits(&guard.anonymous([0; 4].into()), Action::Alter, Resource::CLUSTER)
-        && !config.security.has_login();
-    if is_open {
+    let anonymous = guard.anonymous(std::net::Ipv4Addr::UNSPECIFIED.into());
+    let is_unprotected =
+        guard.permits(&anonymous, Action::Alter, Resource::CLUSTER) && !config.security.has_login();
+    if is_unprotected {
         for listener in config.public_addresses().iter() {
             let summary = format!("Anyone who reaches {listener} can read and delete everything.");
             findings.add(UNPROTECTED, summary);

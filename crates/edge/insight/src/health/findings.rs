@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use self::Severity::{Critical, Info, Warning};
 
 /// The most findings of one kind, so that thousands of groups do not hide the rest.
-const ALIKE_MAX: usize = 10;
+const FINDINGS_PER_KIND_MAX: usize = 10;
 
 /// How urgent a finding is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -36,14 +36,14 @@ pub struct Finding {
 }
 
 impl Finding {
-    /// Whether a script should stop for it. Beside critical findings, that holds for what a restart would make worse.
+    /// Whether a script, such as a rolling restart, should stop because of this finding. That holds for critical findings, and for those that a restart would make worse.
     #[must_use]
     pub fn stops_scripts(&self) -> bool {
         self.severity == Critical
             || ["clock", "settings", "certificate_refused"].contains(&&*self.id)
     }
-    /// Whether it is about the bucket, retention or the balancer. These findings come with the node's condition, but contradict none of the `CHECKS`.
-    pub(super) fn is_outside_checks(&self) -> bool {
+    /// Whether the finding is about the object store, retention or the balancer. Such a finding comes with the node's own problems, but fails none of the named health checks.
+    pub(super) fn is_unrelated_to_checks(&self) -> bool {
         self.id.starts_with("bucket")
             || ["lost_object", "retention_held", "balancer_paused"].contains(&&*self.id)
     }
@@ -69,6 +69,7 @@ impl From<broker::Problem> for Finding {
     }
 }
 
+/// The problems that the health checks have found so far.
 #[derive(Default)]
 pub(super) struct Findings {
     pub(super) all: Vec<Finding>,
@@ -76,7 +77,7 @@ pub(super) struct Findings {
 
 /// A kind of problem. A finding adds a summary of one case.
 #[derive(Clone, Copy)]
-pub(super) struct Problem {
+pub(super) struct ProblemKind {
     pub(super) id: &'static str,
     pub(super) severity: Severity,
     /// What an operator should do.
@@ -86,8 +87,8 @@ pub(super) struct Problem {
 }
 
 impl Findings {
-    /// Puts the most severe finding first, and returns the status that it gives the cluster.
-    pub(super) fn sort_for_status(&mut self) -> &'static str {
+    /// Sorts the most severe finding first, and returns the status that it gives the cluster.
+    pub(super) fn sort_and_get_status(&mut self) -> &'static str {
         self.all.sort_by_key(|finding| finding.severity);
         match self.all.first().map(|finding| finding.severity) {
             Some(Critical) => "critical",
@@ -96,10 +97,10 @@ impl Findings {
         }
     }
 
-    /// Adds a finding, unless there are `ALIKE_MAX` of its kind already.
-    pub(super) fn add(&mut self, problem: Problem, summary: String) {
-        let Problem { id, severity, fix, command } = problem;
-        if self.all.iter().filter(|it| it.id == id).count() < ALIKE_MAX {
+    /// Adds a finding of the kind `problem`, unless there are already `FINDINGS_PER_KIND_MAX` of that kind, which could hide the others.
+    pub(super) fn add(&mut self, problem: ProblemKind, summary: String) {
+        let ProblemKind { id, severity, fix, command } = problem;
+        if self.all.iter().filter(|finding| finding.id == id).count() < FINDINGS_PER_KIND_MAX {
             self.all.push(Finding {
                 id: id.into(),
                 severity,

@@ -10,76 +10,85 @@ use super::findings::{Finding, Findings};
 use super::outdated;
 use super::problems::*;
 use super::report::NodeReport;
-use crate::groups::Groups;
+use crate::groups::GroupInspection;
 use crate::inspector::Inspector;
 use crate::limits::SCRAPE_WAIT;
-use crate::nodes::{NodeReply, NodeRequest, ask_all_within};
+use crate::nodes::{NodeRequest, NodeResponse, call_all_nodes_with_timeout};
 
-/// A stalled client is closed within a few seconds, so a longer standstill has another cause.
-const STANDSTILL_MIN: Duration = Duration::from_secs(10);
+/// A stalled client is closed within a few seconds, so a longer wait for memory has another cause.
+const MEMORY_STALL_MIN: Duration = Duration::from_secs(10);
 
-/// The report of this node.
-pub(crate) async fn report(here: &Inspector) -> NodeReport {
-    // A coordinator that waits must not hide the rest.
-    let mixed_groups = timeout(SCRAPE_WAIT / 2, Groups::mixed(here)).await.unwrap_or_default();
-    let remote = &here.remote;
-    let stuck = remote.replicas.replicator.stuck_partitions();
-    let protocols = here.protocols.read();
-    let mut findings = stalled_work(remote);
-    findings.extend(here.cluster.own_problems().into_iter().map(Finding::from));
+/// Collects the health problems that only this node knows, for the node that assesses the cluster.
+pub(crate) async fn build_node_report(inspector: &Inspector) -> NodeReport {
+    // A group coordinator that is slow to respond must not hide the other problems.
+    let mixed_groups =
+        timeout(SCRAPE_WAIT / 2, GroupInspection::with_mismatched_subscriptions(inspector))
+            .await
+            .unwrap_or_default();
+    let client = &inspector.remote;
+    let stuck_partitions = client.replicas.replicator.stuck_partitions();
+    let protocols = inspector.protocols.read();
+    let mut findings = check_stalled_work(client);
+    findings.extend(inspector.cluster.own_problems().into_iter().map(Finding::from));
     NodeReport {
-        node: remote.node().id,
+        node: client.node().id,
         findings,
-        certificates: certificates(remote),
-        stuck_partitions: stuck.iter().map(|id| (id.topic.to_string(), id.index)).collect(),
-        mixed_groups,
-        outdated_clients: outdated::summaries(),
+        certificates: check_certificates(client),
+        stuck_partitions: stuck_partitions
+            .iter()
+            .map(|id| (id.topic.to_string(), id.index))
+            .collect(),
+        mismatched_groups: mixed_groups,
+        outdated_clients: outdated::describe_outdated_clients(),
         stalled_mirrors: protocols.iter().flat_map(|protocol| protocol.stalled()).collect(),
         incomplete_mirrors: protocols.iter().flat_map(|protocol| protocol.incomplete()).collect(),
     }
 }
 
-/// The reports of all nodes that answer. A node that does not is a finding of its own.
-pub(super) async fn reports_of_all(agent: &Agent) -> Vec<NodeReport> {
-    let replies = ask_all_within(agent, &NodeRequest::Health, SCRAPE_WAIT).await.replies;
+/// Asks all nodes for the health problems that only they know. Leaves out a node that does not respond, which has a finding of its own.
+pub(super) async fn collect_node_reports(agent: &Agent) -> Vec<NodeReport> {
+    let replies =
+        call_all_nodes_with_timeout(agent, &NodeRequest::Health, SCRAPE_WAIT).await.by_node;
     let reports = replies.into_iter().filter_map(|(_, reply)| match reply {
-        NodeReply::Health(report) => Some(*report),
+        NodeResponse::Health(report) => Some(*report),
         _ => None,
     });
     reports.collect()
 }
 
-/// The certificates that expire soon, and the renewed ones that the node has refused.
-fn certificates(remote: &Remote) -> Vec<Finding> {
-    let node = remote.node().id;
+/// Reports this node's TLS certificates that expire soon, and the renewed ones that it has rejected.
+fn check_certificates(client: &Remote) -> Vec<Finding> {
+    let node = client.node().id;
     let mut findings = Findings::default();
-    for certificate in remote.guard.certificates() {
-        let when = match certificate.expires_ms - remote.now_ms() {
+    for certificate in client.guard.certificates() {
+        let expiry = match certificate.expires_ms - client.now_ms() {
             ..=0 => "has expired".to_owned(),
-            left @ ..EXPIRY_NOTICE_MS => format!("expires within {} days", left / DAY_MS + 1),
+            remaining_ms @ ..EXPIRY_NOTICE_MS => {
+                format!("expires within {} days", remaining_ms / DAY_MS + 1)
+            }
             _ => continue,
         };
-        let summary = format!("The certificate {} of node {node} {when}.", certificate.subject);
-        findings.add(CERTIFICATE, summary);
+        let summary = format!("The certificate {} of node {node} {expiry}.", certificate.subject);
+        findings.add(CERTIFICATE_EXPIRES, summary);
     }
-    for refused in remote.guard.refused_certificates() {
+    for rejected in client.guard.refused_certificates() {
         let summary = format!(
             "Node {node} keeps the old certificate of its listener {}: {}.",
-            refused.listener, refused.reason
+            rejected.listener, rejected.reason
         );
-        findings.add(CERTIFICATE_REFUSED, summary);
+        findings.add(CERTIFICATE_REJECTED, summary);
     }
 
     findings.all
 }
 
-/// The work that makes no progress: waits for memory, the opening of logs, compactions and dead letters.
-fn stalled_work(remote: &Remote) -> Vec<Finding> {
-    let node = remote.node().id;
+/// Reports the work on this node that makes no progress: connections that wait for memory, logs that cannot be opened, failing compactions, and dead letters that cannot be written.
+fn check_stalled_work(client: &Remote) -> Vec<Finding> {
+    let node = client.node().id;
     let mut findings = Findings::default();
 
-    let pressure = remote.replicas.budget.pressure();
-    if pressure.standstill >= STANDSTILL_MIN {
+    let pressure = client.replicas.budget.pressure();
+    if pressure.standstill >= MEMORY_STALL_MIN {
         let summary = format!(
             "Connections of node {node} that wait for memory: {}. Their line has not moved for {} s.",
             pressure.waiters,
@@ -88,22 +97,25 @@ fn stalled_work(remote: &Remote) -> Vec<Finding> {
         findings.add(MEMORY_STALLED, summary);
     }
 
-    let (alone, replicated): (Vec<_>, Vec<_>) =
-        remote.replicas.open_failures().into_iter().partition(|(replicas, _)| *replicas == 1);
-    if let [(_, first), ..] = &alone[..] {
+    let (unreplicated, replicated): (Vec<_>, Vec<_>) = client
+        .replicas
+        .open_failures()
+        .into_iter()
+        .partition(|(replica_count, _)| *replica_count == 1);
+    if let [(_, first_error), ..] = &unreplicated[..] {
         let summary = format!(
-            "Offline partitions whose only replica node {node} cannot open: {}. The first: {first}.",
-            alone.len()
+            "Offline partitions whose only replica node {node} cannot open: {}. The first: {first_error}.",
+            unreplicated.len()
         );
         findings.add(LOG_UNREADABLE, summary);
     }
-    if let [(_, first), ..] = &replicated[..] {
+    if let [(_, first_error), ..] = &replicated[..] {
         let count = replicated.len();
         let summary =
-            format!("Replicas that node {node} cannot open: {count}. The first: {first}.");
+            format!("Replicas that node {node} cannot open: {count}. The first: {first_error}.");
         findings.add(REPLICA_UNREADABLE, summary);
     }
-    for failure in remote.replicas.cleaners.failures() {
+    for failure in client.replicas.cleaners.failures() {
         let summary = format!(
             "Node {node} cannot compact partition {} of {}: {}.",
             failure.partition, failure.topic, failure.error
@@ -111,7 +123,7 @@ fn stalled_work(remote: &Remote) -> Vec<Finding> {
         findings.add(COMPACTION_FAILS, summary);
     }
 
-    for (group, error) in remote.drivers.queues.dead_letter_failures() {
+    for (group, error) in client.drivers.queues.dead_letter_failures() {
         let summary =
             format!("Node {node} cannot write the dead letters of group {group}: {error}.");
         findings.add(DEAD_LETTERS_FAIL, summary);

@@ -4,11 +4,13 @@ use broker::Image;
 use broker::mirrors::{Phase, Stage};
 
 use super::findings::Findings;
-use super::problems::{MIRROR_INCOMPLETE, MIRROR_PAUSED, MIRROR_STALLED, MIRROR_STOPPED, RESTORE};
+use super::problems::{
+    MIRROR_INCOMPLETE, MIRROR_PAUSED, MIRROR_STALLED, MIRROR_STOPPED, RESTORE_UNFINISHED,
+};
 use super::report::NodeReport;
 
-/// Reports the mirrors that are stalled, incomplete, stopped or paused, and unfinished restores.
-pub(super) fn report(image: &Image, reports: &[NodeReport], findings: &mut Findings) {
+/// Reports the mirrors (which copy topics from another cluster) that are stalled, incomplete, stopped or paused. Also reports unfinished restores of backups, which are paused mirrors too.
+pub(super) fn check_mirrors(image: &Image, reports: &[NodeReport], findings: &mut Findings) {
     for (name, mirror) in image.mirrors() {
         let is_stalled =
             reports.iter().flat_map(|report| &report.stalled_mirrors).any(|other| other == name);
@@ -16,7 +18,7 @@ pub(super) fn report(image: &Image, reports: &[NodeReport], findings: &mut Findi
             reports.iter().flat_map(|report| &report.incomplete_mirrors).any(|other| other == name);
         match mirror.stage {
             Stage::Paused if mirror.is_restore() => {
-                findings.add(RESTORE, format!("The restore '{name}' has not finished."));
+                findings.add(RESTORE_UNFINISHED, format!("The restore '{name}' has not finished."));
             }
             Stage::Paused => findings.add(MIRROR_PAUSED, format!("The mirror '{name}' is paused.")),
             _ if is_stalled => findings
@@ -30,9 +32,10 @@ pub(super) fn report(image: &Image, reports: &[NodeReport], findings: &mut Findi
             _ => {}
         }
 
-        let stopped =
-            image.mirrored(name).filter(|(_, copy)| matches!(copy.phase, Phase::Stopped(_)));
-        if let count @ 1.. = stopped.count() {
+        let stopped_partitions = image
+            .mirrored(name)
+            .filter(|(_, partition)| matches!(partition.phase, Phase::Stopped(_)));
+        if let count @ 1.. = stopped_partitions.count() {
             let summary = format!("Partitions of the mirror '{name}' that have stopped: {count}.");
             findings.add(MIRROR_STOPPED, summary);
         }

@@ -1,4 +1,4 @@
-//! The findings about Kafka clients whose requests are too old to be served. They come from the node's last refusals.
+//! The findings about Kafka clients whose requests are too old to be served. They come from the node's list of recently rejected requests.
 
 use std::time::Duration;
 
@@ -7,17 +7,18 @@ use broker::refusals::OUTDATED;
 
 use crate::limits::OUTDATED_SHOWN_MS;
 
-/// Summarizes this node's recent refusals of outdated clients.
-pub(super) fn summaries() -> Vec<String> {
+/// Describes the Kafka clients that this node has recently rejected because their API versions are too old.
+pub(super) fn describe_outdated_clients() -> Vec<String> {
     let age_max = Duration::from_millis(OUTDATED_SHOWN_MS.unsigned_abs());
     let is_recent = |entry: &&Entry| entry.reason == OUTDATED && entry.at.elapsed() <= age_max;
-    drops::all().iter().filter(is_recent).map(summary).collect()
+    drops::all().iter().filter(is_recent).map(describe_client).collect()
 }
 
-fn summary(refusal: &Entry) -> String {
-    // Clients choose their id, and people read it in a terminal.
-    let client = refusal.client.as_deref().unwrap_or_default().escape_debug();
-    // Each attempt comes from another port.
-    let place = refusal.peer.map(|peer| format!(" at {}", peer.ip())).unwrap_or_default();
-    format!("The Kafka client '{client}'{place} is too old: {}.", refusal.detail)
+/// Describes a Kafka client that was rejected as too old, in one sentence.
+fn describe_client(rejection: &Entry) -> String {
+    // Escaped, because clients choose their id, and people read it in a terminal.
+    let client = rejection.client.as_deref().unwrap_or_default().escape_debug();
+    // Without the port, because each attempt comes from another one.
+    let address = rejection.peer.map(|peer| format!(" at {}", peer.ip())).unwrap_or_default();
+    format!("The Kafka client '{client}'{address} is too old: {}.", rejection.detail)
 }

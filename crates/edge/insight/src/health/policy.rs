@@ -4,34 +4,37 @@ use broker::access::{Action, Defect, Resource};
 use gateway::Agent;
 
 use super::findings::Severity::{Info, Warning};
-use super::findings::{Findings, Problem};
+use super::findings::{Findings, ProblemKind};
 
-const DENIAL: Problem = Problem {
+const INEFFECTIVE_DENIAL: ProblemKind = ProblemKind {
     id: "denial_ineffective",
     severity: Warning,
     fix: "Add the ACL that was meant. Then remove this one with 'walser acl remove USER --ineffective'.",
     command: Some("walser acl list"),
 };
 /// Such an ACL opens nothing, and clusters that come from Kafka have some for their brokers.
-const GRANT: Problem = Problem { id: "grant_ineffective", severity: Info, ..DENIAL };
-const QUOTA: Problem = Problem {
+const INEFFECTIVE_GRANT: ProblemKind =
+    ProblemKind { id: "grant_ineffective", severity: Info, ..INEFFECTIVE_DENIAL };
+const INEFFECTIVE_QUOTA: ProblemKind = ProblemKind {
     id: "quota_ineffective",
     severity: Warning,
     fix: "Replace it with 'walser quota set', or set it to none.",
     command: Some("walser quota list"),
 };
 
-pub(super) fn report(agent: &Agent, findings: &mut Findings) {
+/// Reports the stored ACLs and quotas that cannot have their intended effect, for example because they match nobody. Quotas are only checked for a caller that may see them.
+pub(super) fn check_acls_and_quotas(agent: &Agent, findings: &mut Findings) {
     let policy = agent.gateway().guard().policy();
     let config = agent.gateway().config();
     let is_mistake = |defect: &Defect| match defect {
+        // A user name that looks like a principal is fine if such a user exists.
         Defect::PrincipalAsName(user) => !policy.users().contains_key(user),
         _ => true,
     };
 
     for acl in policy.acls().iter() {
         if let Some(defect) = acl.defect(&config.security.super_users).filter(is_mistake) {
-            let problem = if acl.allows { GRANT } else { DENIAL };
+            let problem = if acl.allows { INEFFECTIVE_GRANT } else { INEFFECTIVE_DENIAL };
             findings.add(problem, format!("The ACL '{acl}' does not work: {defect}."));
         }
     }
@@ -41,7 +44,8 @@ pub(super) fn report(agent: &Agent, findings: &mut Findings) {
     }
     for entity in policy.quotas().keys() {
         if let Some(defect) = entity.defect().filter(is_mistake) {
-            findings.add(QUOTA, format!("The quota of {entity} does not work: {defect}."));
+            findings
+                .add(INEFFECTIVE_QUOTA, format!("The quota of {entity} does not work: {defect}."));
         }
     }
 }

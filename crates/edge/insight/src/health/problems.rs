@@ -1,158 +1,158 @@
 //! The kinds of findings, each with its fix. Those about the quorum and the bucket are in `broker::Condition`.
 
-use super::findings::Problem;
+use super::findings::ProblemKind;
 use super::findings::Severity::{Critical, Info, Warning};
 
-const STATUS: Option<&str> = Some("walser cluster status");
+const STATUS_COMMAND: Option<&str> = Some("walser cluster status");
 
-pub(super) const NODE_DOWN: Problem = Problem {
+pub(super) const NODE_DOWN: ProblemKind = ProblemKind {
     id: "node_down",
     severity: Warning,
     fix: "Start it again. If it is gone for good, remove it with 'walser cluster remove'.",
-    command: STATUS,
+    command: STATUS_COMMAND,
 };
-pub(super) const NODE_SILENT: Problem = Problem {
+pub(super) const NODE_UNRESPONSIVE: ProblemKind = ProblemKind {
     id: "node_silent",
     severity: Warning,
     fix: "Wait if it has just started. Otherwise read its log, and check that other nodes reach its advertised listener.",
-    command: STATUS,
+    command: STATUS_COMMAND,
 };
-pub(super) const DRAINED: Problem = Problem {
+pub(super) const NODE_DRAINED: ProblemKind = ProblemKind {
     id: "node_drained",
     severity: Info,
     fix: "Undrain it when its maintenance is over.",
     command: Some("walser cluster undrain NODE"),
 };
-pub(super) const TWO_NODES: Problem = Problem {
+pub(super) const TWO_NODES: ProblemKind = ProblemKind {
     id: "two_nodes",
     severity: Info,
     fix: "Add a third node.",
     command: Some("walser start --join HOST:PORT"),
 };
-pub(super) const UNDER_MIN: Problem = Problem {
+pub(super) const UNDER_MIN_ISR: ProblemKind = ProblemKind {
     id: "under_min_in_sync",
     severity: Critical,
     fix: "Start the nodes that are down, or lower min.insync.replicas.",
-    command: STATUS,
+    command: STATUS_COMMAND,
 };
-pub(super) const UNDER_REPLICATED: Problem = Problem {
+pub(super) const UNDER_REPLICATED: ProblemKind = ProblemKind {
     id: "under_replicated",
     severity: Warning,
     fix: "Start the nodes that are down. If all run, check the disks and the network of the followers.",
-    command: STATUS,
+    command: STATUS_COMMAND,
 };
-pub(super) const STUCK: Problem = Problem {
+pub(super) const PARTITION_STUCK: ProblemKind = ProblemKind {
     id: "partition_stuck",
     severity: Critical,
     fix: "Check the disks of their replicas, and the network between those nodes.",
-    command: STATUS,
+    command: STATUS_COMMAND,
 };
-pub(super) const NOT_PREFERRED: Problem = Problem {
+pub(super) const LEADER_NOT_PREFERRED: ProblemKind = ProblemKind {
     id: "not_preferred",
     severity: Info,
     fix: "Elect the preferred leaders once all replicas are in sync.",
     command: None,
 };
-pub(super) const DISK_FAILED: Problem = Problem {
+pub(super) const DISK_FAILED: ProblemKind = ProblemKind {
     id: "disk_failed",
     severity: Critical,
     fix: "Repair or replace the disk, and restart the node.",
     command: None,
 };
-const MAKE_ROOM: &str =
+const FREE_SPACE_ADVICE: &str =
     "Lower retention.ms or retention.bytes of the largest topics, delete topics, or add space.";
-pub(super) const DISK_FULL: Problem =
-    Problem { id: "disk_full", severity: Critical, fix: MAKE_ROOM, command: None };
-pub(super) const DISK_LOW: Problem =
-    Problem { id: "disk_low", severity: Warning, fix: MAKE_ROOM, command: None };
-pub(super) const GROUP: Option<&str> = Some("walser group describe GROUP");
-pub(super) const OVERTAKEN: Problem = Problem {
+pub(super) const DISK_FULL: ProblemKind =
+    ProblemKind { id: "disk_full", severity: Critical, fix: FREE_SPACE_ADVICE, command: None };
+pub(super) const DISK_LOW: ProblemKind =
+    ProblemKind { id: "disk_low", severity: Warning, fix: FREE_SPACE_ADVICE, command: None };
+pub(super) const DESCRIBE_GROUP_COMMAND: Option<&str> = Some("walser group describe GROUP");
+pub(super) const GROUP_MISSED_RECORDS: ProblemKind = ProblemKind {
     id: "group_overtaken",
     severity: Warning,
     fix: "Raise the topic's retention, and reset the group's offsets. Delete the group if nobody uses it.",
-    command: GROUP,
+    command: DESCRIBE_GROUP_COMMAND,
 };
-pub(super) const IDLE: Problem = Problem {
+pub(super) const GROUP_IDLE: ProblemKind = ProblemKind {
     id: "group_idle",
     severity: Info,
     fix: "Start its consumers, or delete the group if nobody uses it.",
-    command: GROUP,
+    command: DESCRIBE_GROUP_COMMAND,
 };
-pub(super) const BEHIND: Problem = Problem {
+pub(super) const GROUP_FALLS_BEHIND: ProblemKind = ProblemKind {
     id: "group_behind",
     severity: Warning,
     fix: "Check whether a consumer is stuck, or add consumers.",
-    command: GROUP,
+    command: DESCRIBE_GROUP_COMMAND,
 };
-pub(super) const MIXED: Problem = Problem {
+pub(super) const GROUP_SUBSCRIPTION_MISMATCH: ProblemKind = ProblemKind {
     id: "group_mixed",
     severity: Warning,
     fix: "Give each kind of consumer a group of its own.",
     command: Some("walser backlog"),
 };
-pub(super) const QUEUE_IDLE: Problem = Problem {
+pub(super) const QUEUE_IDLE: ProblemKind = ProblemKind {
     id: "queue_idle",
     severity: Info,
     fix: "Start its consumers, or delete the queue if nobody uses it.",
     command: Some("walser backlog --kind queue"),
 };
-pub(super) const DEAD_LETTERS: Problem = Problem {
+pub(super) const DEAD_LETTERS: ProblemKind = ProblemKind {
     id: "dead_letters",
     severity: Warning,
     fix: "Find out why they have failed. Then redrive or discard them.",
     command: Some("walser dlq list"),
 };
-const MIRROR: Option<&str> = Some("walser mirror status");
-pub(super) const MIRROR_STOPPED: Problem = Problem {
+const MIRROR_STATUS_COMMAND: Option<&str> = Some("walser mirror status");
+pub(super) const MIRROR_STOPPED: ProblemKind = ProblemKind {
     id: "mirror_stopped",
     severity: Warning,
     fix: "Find out what has happened at the source. The copy keeps its records.",
-    command: MIRROR,
+    command: MIRROR_STATUS_COMMAND,
 };
-pub(super) const MIRROR_STALLED: Problem = Problem {
+pub(super) const MIRROR_STALLED: ProblemKind = ProblemKind {
     id: "mirror_stalled",
     severity: Warning,
     fix: "Check the source, and its file on each node. The mirror goes on by itself.",
-    command: MIRROR,
+    command: MIRROR_STATUS_COMMAND,
 };
-pub(super) const MIRROR_INCOMPLETE: Problem = Problem {
+pub(super) const MIRROR_INCOMPLETE: ProblemKind = ProblemKind {
     id: "mirror_incomplete",
     severity: Warning,
     fix: "Remove each problem that its status names, or leave that part out.",
-    command: MIRROR,
+    command: MIRROR_STATUS_COMMAND,
 };
-pub(super) const MIRROR_PAUSED: Problem = Problem {
+pub(super) const MIRROR_PAUSED: ProblemKind = ProblemKind {
     id: "mirror_paused",
     severity: Info,
     fix: "Resume it before the source deletes what the copy lacks.",
-    command: MIRROR,
+    command: MIRROR_STATUS_COMMAND,
 };
-pub(super) const RESTORE: Problem = Problem {
+pub(super) const RESTORE_UNFINISHED: ProblemKind = ProblemKind {
     id: "restore_unfinished",
     severity: Warning,
     fix: "If its command has ended, run that again, or give the restore up.",
-    command: MIRROR,
+    command: MIRROR_STATUS_COMMAND,
 };
-pub(super) const OUTDATED: Problem = Problem {
+pub(super) const CLIENT_OUTDATED: ProblemKind = ProblemKind {
     id: "client_outdated",
     severity: Warning,
     fix: broker::refusals::OUTDATED_CURE,
     command: Some("walser message drops"),
 };
-pub(super) const UNPROTECTED: Problem = Problem {
+pub(super) const UNPROTECTED: ProblemKind = ProblemKind {
     id: "unprotected",
     severity: Warning,
     fix: "Restart the node with TLS and authentication. On loopback, that takes --secure.",
     command: Some("walser start --listen ADDRESS"),
 };
-pub(super) const CERTIFICATE: Problem = Problem {
+pub(super) const CERTIFICATE_EXPIRES: ProblemKind = ProblemKind {
     id: "certificate",
     severity: Warning,
     fix: "Renew it, or replace its file. The node needs no restart.",
     command: Some("walser cert renew"),
 };
 
-pub(super) const MEMORY_STALLED: Problem = Problem {
+pub(super) const MEMORY_STALLED: ProblemKind = ProblemKind {
     id: "memory_stalled",
     severity: Critical,
     fix: "Look for a full disk or partitions that store nothing, and for slow publishers of large \
@@ -160,7 +160,7 @@ pub(super) const MEMORY_STALLED: Problem = Problem {
     command: Some("walser connection list"),
 };
 
-pub(super) const CERTIFICATE_REFUSED: Problem = Problem {
+pub(super) const CERTIFICATE_REJECTED: ProblemKind = ProblemKind {
     id: "certificate_refused",
     severity: Warning,
     fix: "Replace the file. Do not restart the node before that, unless the change is intended: \
@@ -168,34 +168,34 @@ pub(super) const CERTIFICATE_REFUSED: Problem = Problem {
     command: Some("walser cert show FILE"),
 };
 
-pub(super) const LOG_UNREADABLE: Problem = Problem {
+pub(super) const LOG_UNREADABLE: ProblemKind = ProblemKind {
     id: "log_unreadable",
     severity: Critical,
     fix: "Stop the node and put the partition's files back, or delete the topic.",
     command: None,
 };
 
-pub(super) const COMPACTION_FAILS: Problem = Problem {
+pub(super) const COMPACTION_FAILS: ProblemKind = ProblemKind {
     id: "compaction_fails",
     severity: Warning,
     fix: "Check the node's disk. The node keeps trying, and the partition grows meanwhile.",
     command: None,
 };
 
-pub(super) const DEAD_LETTERS_FAIL: Problem = Problem {
+pub(super) const DEAD_LETTERS_FAIL: ProblemKind = ProblemKind {
     id: "dead_letters_fail",
     severity: Warning,
     fix: "Correct the dead-letter topic, or give the group another one. The messages wait meanwhile.",
     command: None,
 };
 
-pub(super) const FEW_VOTERS: Problem = Problem {
+pub(super) const FEW_VOTERS: ProblemKind = ProblemKind {
     id: "few_voters",
     severity: Info,
     fix: "Wait if nodes have just joined. Otherwise start those that are down, so that they can become voters.",
-    command: STATUS,
+    command: STATUS_COMMAND,
 };
-pub(super) const REPLICA_UNREADABLE: Problem = Problem {
+pub(super) const REPLICA_UNREADABLE: ProblemKind = ProblemKind {
     id: "replica_unreadable",
     severity: Warning,
     fix: "Stop the node and put the partition's files back. A partition without a leader may wait for this replica.",

@@ -4,9 +4,9 @@ use broker::topology::Queue;
 use gateway::Agent;
 use monitor::Survey;
 
-use crate::backlog::joined;
+use crate::backlog::merge_partial_backlogs;
 use crate::limits::SCRAPE_WAIT;
-use crate::nodes::{NodeReply, NodeRequest, ask_all_within};
+use crate::nodes::{NodeRequest, NodeResponse, call_all_nodes_with_timeout};
 use crate::protocol::{Backlog, Reader};
 
 /// The queues without consumers that the caller may describe.
@@ -17,49 +17,58 @@ pub(super) struct IdleQueues {
     pub is_complete: bool,
 }
 
-/// Finds the queues that have waiting messages and no consumers.
-pub(super) async fn idle(agent: &Agent) -> IdleQueues {
+/// Finds the AMQP queues that have waiting messages and no consumers, as far as the caller may describe them.
+pub(super) async fn find_idle_queues(agent: &Agent) -> IdleQueues {
     let image = agent.gateway().image();
     if image.topology().queues().next().is_none() {
+        // Without any queue, the nodes need not count their backlogs.
         return IdleQueues { summaries: Vec::new(), is_complete: true };
     }
 
-    let survey = agent.gateway().surveyor().survey().await;
-    let answers = ask_all_within(agent, &NodeRequest::Readers, SCRAPE_WAIT).await;
-    let mut parts = Vec::new();
-    for (_, reply) in answers.replies {
-        if let NodeReply::Readers(readers) = reply {
-            parts.extend(readers.into_iter().filter(|it| it.backlog.kind == "queue"));
+    let cluster_stats = agent.gateway().surveyor().survey().await;
+    let responses = call_all_nodes_with_timeout(agent, &NodeRequest::Backlogs, SCRAPE_WAIT).await;
+    let mut partial_backlogs = Vec::new();
+    for (_, reply) in responses.by_node {
+        if let NodeResponse::Backlogs(readers) = reply {
+            partial_backlogs
+                .extend(readers.into_iter().filter(|reader| reader.backlog.kind == "queue"));
         }
     }
 
-    let is_idle = |Reader { backlog, need, .. }: &Reader| {
+    let is_idle = |reader: &Reader| {
+        let backlog = &reader.backlog;
         let topic = backlog.topic.as_deref();
         let queue = topic.and_then(|name| image.topology().queue_of(image.topic(name)?.id));
         backlog.consumers == Some(0)
             && backlog.waiting > Some(0)
-            && queue.is_some_and(|it| expects_consumers(it, &survey))
-            && need.is_met(agent, &backlog.reader, topic)
+            && queue.is_some_and(|queue| expects_consumers(queue, &cluster_stats))
+            && reader.is_visible_to(agent)
     };
-    let mut backlogs =
-        Vec::from_iter(joined(parts).into_iter().filter(is_idle).map(|it| it.backlog));
-    backlogs.sort_by_key(|it| std::cmp::Reverse(it.waiting));
+    let mut backlogs = Vec::from_iter(
+        merge_partial_backlogs(partial_backlogs)
+            .into_iter()
+            .filter(is_idle)
+            .map(|reader| reader.backlog),
+    );
+    backlogs.sort_by_key(|backlog| std::cmp::Reverse(backlog.waiting));
 
     IdleQueues {
-        summaries: backlogs.iter().map(summary).collect(),
-        is_complete: answers.missing.is_empty(),
+        summaries: backlogs.iter().map(describe_idle_queue).collect(),
+        is_complete: responses.missing_nodes.is_empty(),
     }
 }
 
 /// Whether it is a problem if this queue has no consumers. Dead letters have a finding of their own, and a queue that delays messages by
 /// their TTL needs no consumer.
-fn expects_consumers(queue: &Queue, survey: &Survey) -> bool {
-    let holds_letters = survey.topic(queue.topic).open_letters.is_some_and(|count| count > 0);
-    let delays = queue.rules.message_ttl_ms.is_some() && queue.rules.dead_letter_exchange.is_some();
-    !holds_letters && !delays
+fn expects_consumers(queue: &Queue, cluster_stats: &Survey) -> bool {
+    let has_dead_letters =
+        cluster_stats.topic(queue.topic).open_letters.is_some_and(|count| count > 0);
+    let is_delay_queue =
+        queue.rules.message_ttl_ms.is_some() && queue.rules.dead_letter_exchange.is_some();
+    !has_dead_letters && !is_delay_queue
 }
 
-fn summary(backlog: &Backlog) -> String {
+fn describe_idle_queue(backlog: &Backlog) -> String {
     let waiting = backlog.waiting.unwrap_or(0);
     format!("The queue '{}' has a backlog of {waiting} and no consumers.", backlog.reader)
 }

@@ -1,11 +1,11 @@
-//! What a node tells the one that judges the cluster's health.
+//! What a node tells the one that assesses the cluster's health.
 
 use broker::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::findings::Finding;
 
-/// One node's part of the evidence. Names of topics and groups stay apart, because not every caller may see them.
+/// The health problems that only one node knows. Names of topics and groups stay apart from the findings, because not every caller may see them.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct NodeReport {
     pub node: NodeId,
@@ -14,7 +14,7 @@ pub(crate) struct NodeReport {
     /// The partitions that it leads and that acknowledge no records.
     pub stuck_partitions: Vec<(String, i32)>,
     /// The name of each group, and how its members differ.
-    pub mixed_groups: Vec<(String, String)>,
+    pub mismatched_groups: Vec<(String, String)>,
     pub outdated_clients: Vec<String>,
     pub stalled_mirrors: Vec<String>,
     pub incomplete_mirrors: Vec<String>,

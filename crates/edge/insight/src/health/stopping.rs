@@ -4,14 +4,14 @@ use broker::access::{Action, Resource};
 use broker::{NodeId, Placing, Service};
 use gateway::{Agent, Gateway, Result, no_such};
 
-use crate::nodes::{NodeRequest, ask_all};
+use crate::nodes::{NodeRequest, call_all_nodes};
 
-/// The partitions that an answer names.
-const NAMED_MAX: usize = 10;
+/// How many partitions a response names.
+const NAMED_PARTITIONS_MAX: usize = 10;
 
 /// Which reasons against a stop count.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Counted {
+enum ReasonScope {
     All,
     /// Only those that end when the other nodes are up and in sync.
     Temporary,
@@ -22,33 +22,37 @@ enum Counted {
 ///
 /// Returns the node's id and the reasons against stopping it. The answer assumes that no other node stops without [`reserve_stop`].
 pub async fn can_stop(agent: &Agent, node: Option<i32>) -> Result<(i32, Vec<String>)> {
-    reasons_against_stop(agent, node, Counted::All).await
+    reasons_against_stop(agent, node, ReasonScope::All).await
 }
 
 /// Like [`can_stop`], without the reasons that no wait can end, such as a partition with one replica.
 pub async fn can_restart(agent: &Agent, node: Option<i32>) -> Result<(i32, Vec<String>)> {
-    reasons_against_stop(agent, node, Counted::Temporary).await
+    reasons_against_stop(agent, node, ReasonScope::Temporary).await
 }
 
-/// Like [`can_restart`], for a node that stops as soon as it may. A yes is a reservation, so that nodes which ask together stop in turn.
+/// Checks that a node, by default this one, can restart safely, and if so reserves its stop in the cluster metadata. So nodes that ask at the same time stop one after the other.
+///
+/// Returns the node's id and the reasons against stopping it, which are empty if the stop is reserved.
 pub async fn reserve_stop(agent: &Agent, node: Option<i32>) -> Result<(i32, Vec<String>)> {
     agent.require_for_cluster(Action::Alter)?;
     let this_node = agent.gateway().remote().node();
     let now_ms = this_node.env.clock.wall_ms();
     let node = node.map_or(this_node.id, NodeId);
-    // Read before the check, which then counts on none of these.
-    let beside = this_node.image().stopping_beside(node, now_ms);
+    // Read before the check, which counts on none of these nodes. The controller rejects the reservation if another node has reserved a stop since.
+    let other_stopping_nodes = this_node.image().stopping_beside(node, now_ms);
 
     let (id, mut reasons) = can_restart(agent, Some(node.0)).await?;
     if reasons.is_empty() {
-        let reserved =
-            this_node.note(broker::Operation::ReserveStop { node, now_ms, beside }).await?;
-        reasons.extend(reserved.err().map(|refusal| refusal.to_string()));
+        let reservation = this_node
+            .note(broker::Operation::ReserveStop { node, now_ms, beside: other_stopping_nodes })
+            .await?;
+        reasons.extend(reservation.err().map(|rejection| rejection.to_string()));
     }
     Ok((id, reasons))
 }
 
-/// Whether another node runs and still copies what it has missed.
+/// Whether another live node still has replicas that are catching up with their leaders.
+#[deprecated = "RN:pub:6890756:others_catch_up:is_other_node_catching_up"]
 pub fn others_catch_up(agent: &Agent) -> Result<bool> {
     agent.require_for_cluster(Action::Describe)?;
     let gateway = agent.gateway();
@@ -57,41 +61,45 @@ pub fn others_catch_up(agent: &Agent) -> Result<bool> {
     Ok(others.any(|node| image.is_alive(node) && !is_in_sync(gateway, node)))
 }
 
-/// Counts the partitions that lack an in-sync replica, including those of topics that the caller may not see.
+/// Counts the under-replicated partitions, including those of topics that the caller may not see.
 ///
-/// A replica is also lacking if its node does not answer, or if the controller has yet to add it.
+/// A replica also counts as missing if its node does not respond, or if the controller has yet to add it.
 #[env::boxed]
+#[deprecated = "RN:pub:4933438:under_replicated:count_under_replicated"]
 pub async fn under_replicated(agent: &Agent) -> Result<usize> {
     agent.require_for_cluster(Action::Describe)?;
-    let silent = silent_nodes(agent).await;
+    let unresponsive_nodes = find_unresponsive_nodes(agent).await;
     let image = agent.gateway().image();
 
     let mut count = 0;
     for topic in image.topics() {
         for partition in &topic.partitions {
-            let is_in_sync =
-                |node: &NodeId| partition.isr.contains(node) && !silent.contains(&node.0);
-            let is_complete = partition.replicas.iter().all(is_in_sync)
+            let is_in_sync = |node: &NodeId| {
+                partition.isr.contains(node) && !unresponsive_nodes.contains(&node.0)
+            };
+            let is_fully_replicated = partition.replicas.iter().all(is_in_sync)
                 && !image.will_add_replica(topic, partition);
-            count += usize::from(!is_complete);
+            if !is_fully_replicated {
+                count += 1;
+            }
         }
     }
     Ok(count)
 }
 
-/// Brings this node's metadata up to date, and returns the nodes that count as alive but do not answer.
-async fn silent_nodes(agent: &Agent) -> Vec<i32> {
+/// Brings this node's metadata up to date, and returns the nodes that are fenced or do not respond.
+async fn find_unresponsive_nodes(agent: &Agent) -> Vec<i32> {
     let gateway = agent.gateway();
     // This node may not have heard yet of a replica that fell out of sync.
     Box::pin(gateway.remote().node().catch_up()).await;
 
-    // The controller notices a crash only after some seconds.
-    ask_all(agent, &NodeRequest::Heads(Vec::new())).await.missing
+    // The controller notices a crash only after some seconds, so an empty request serves as a ping.
+    call_all_nodes(agent, &NodeRequest::Lags(Vec::new())).await.missing_nodes
 }
 
-/// Whether all replicas of a node are in sync, except those that have no leader or that a move is adding.
+/// Whether all replicas on a node are in the ISR, except those that have no leader or that a reassignment is adding.
 ///
-/// A demoted node that the controller keeps out of the in-sync sets counts as in sync, because no wait would change that.
+/// A node that the controller keeps out of all ISRs because it is slow (demoted) counts as in sync, because no wait would change that.
 #[must_use]
 pub fn is_in_sync(gateway: &Gateway, node: NodeId) -> bool {
     let image = gateway.image();
@@ -100,11 +108,13 @@ pub fn is_in_sync(gateway: &Gateway, node: NodeId) -> bool {
     }
 
     for topic in image.topics() {
-        for (number, partition) in (0_i32..).zip(&topic.partitions) {
-            let is_new =
-                topic.reassignments.get(&number).is_some_and(|it| !it.origin.contains(&node));
+        for (partition_index, partition) in (0_i32..).zip(&topic.partitions) {
+            let is_being_added = topic
+                .reassignments
+                .get(&partition_index)
+                .is_some_and(|reassignment| !reassignment.origin.contains(&node));
             let is_behind = partition.replicas.contains(&node) && !partition.isr.contains(&node);
-            if is_behind && !is_new && partition.leader.is_some() {
+            if is_behind && !is_being_added && partition.leader.is_some() {
                 return false;
             }
         }
@@ -112,112 +122,132 @@ pub fn is_in_sync(gateway: &Gateway, node: NodeId) -> bool {
     true
 }
 
-/// Counts the partitions that need all their replicas, and that may move to `node` before it stops. With `Counted::Temporary`, it leaves
-/// out topics with a chosen replication factor, which will never have a replica to spare.
-fn count_arriving(gateway: &Gateway, node: NodeId, counted: Counted) -> usize {
+/// Counts the partitions that could lose their minimum ISR if `node` stops later: those that need every one of their replicas in sync, and that a running reassignment or the balancer may still move to `node`.
+///
+/// With `ReasonScope::Temporary`, it leaves out topics with an explicit replication factor, which will never have a replica to spare.
+fn count_incoming_partitions_at_risk(gateway: &Gateway, node: NodeId, scope: ReasonScope) -> usize {
     let image = gateway.image();
     if !image.is_alive(node) || image.service(node) == Service::Leaving {
+        // Nothing moves to such a node.
         return 0;
     }
 
     let balancing = image.balancing();
-    let is_planning = balancing.round.is_some() && !balancing.is_paused;
+    let is_balancer_running = balancing.round.is_some() && !balancing.is_paused;
     let mut count = 0;
-    for topic in image.topics().filter(|it| counted == Counted::All || !it.fixed_factor) {
+    for topic in image.topics().filter(|topic| scope == ReasonScope::All || !topic.fixed_factor) {
         let config = gateway.topic_config(topic.id);
-        let is_planned = is_planning && topic.placing != Placing::Pinned;
-        for (number, partition) in (0..).zip(&topic.partitions) {
-            let moving = topic.reassignments.get(&number);
-            let factor = moving.map_or(partition.replicas.len(), |it| it.target.len());
-            let needed = config.as_ref().map_or(1, |it| it.min_in_sync(factor)).max(1);
-            let may_arrive = match moving {
-                Some(moving) => is_planned || moving.target.contains(&node),
-                None => is_planned && partition.is_whole(),
+        let balancer_may_move = is_balancer_running && topic.placing != Placing::Pinned;
+        for (partition_index, partition) in (0..).zip(&topic.partitions) {
+            let reassignment = topic.reassignments.get(&partition_index);
+            let replication_factor = reassignment
+                .map_or(partition.replicas.len(), |reassignment| reassignment.target.len());
+            let min_isr =
+                config.as_ref().map_or(1, |config| config.min_in_sync(replication_factor)).max(1);
+            let may_arrive = match reassignment {
+                Some(reassignment) => balancer_may_move || reassignment.target.contains(&node),
+                None => balancer_may_move && partition.is_whole(),
             };
-            count += usize::from(may_arrive && factor <= needed && !partition.isr.contains(&node));
+            if may_arrive && replication_factor <= min_isr && !partition.isr.contains(&node) {
+                count += 1;
+            }
         }
     }
     count
 }
 
-/// Explains why `node`, by default this one, should not stop now: the quorum would lose its majority, partitions would have too few
-/// in-sync replicas, or such partitions may move to the node. Returns the node's id and the reasons. With `Counted::Temporary`, it leaves out
-/// those that waiting cannot remove.
+/// Explains why `node`, by default this one, should not stop now: the metadata quorum would lose its majority, partitions would fall below `min.insync.replicas`, or partitions without a spare replica may move to the node.
+///
+/// Returns the node's id and the reasons. With `ReasonScope::Temporary`, it leaves out those that waiting cannot remove.
 #[env::boxed]
 async fn reasons_against_stop(
     agent: &Agent,
     node: Option<i32>,
-    counted: Counted,
+    scope: ReasonScope,
 ) -> Result<(i32, Vec<String>)> {
     agent.require_for_cluster(Action::Describe)?;
     let gateway = agent.gateway();
-    let silent = silent_nodes(agent).await;
+    let unresponsive_nodes = find_unresponsive_nodes(agent).await;
     let node = node.map_or(gateway.node(), NodeId);
     let image = gateway.image();
     image.broker(node).ok_or_else(|| no_such("node", node))?;
 
-    let stopping = image.stopping_beside(node, gateway.env().clock.wall_ms());
-    let stays = |it: NodeId| {
-        it != node && image.is_alive(it) && !silent.contains(&it.0) && !stopping.contains(&it)
+    let other_stopping_nodes = image.stopping_beside(node, gateway.env().clock.wall_ms());
+    let stays_up = |other: NodeId| {
+        other != node
+            && image.is_alive(other)
+            && !unresponsive_nodes.contains(&other.0)
+            && !other_stopping_nodes.contains(&other)
     };
 
     let voters = gateway.quorum_status().voters;
     let mut reasons = Vec::new();
-    let mut others = 0;
-    let left = voters.iter().filter(|it| stays(it.node)).count();
-    if 2 * left <= voters.len() && (counted == Counted::All || voters.len() > 2) {
+    let mut unnamed_partitions = 0;
+    let remaining_voters = voters.iter().filter(|voter| stays_up(voter.node)).count();
+    // One or two voters never keep a majority, however long the caller waits.
+    if 2 * remaining_voters <= voters.len() && (scope == ReasonScope::All || voters.len() > 2) {
         reasons.push(format!(
-            "Only {left} of {} voters would be left, which is no majority.",
+            "Only {remaining_voters} of {} voters would be left, which is no majority.",
             voters.len()
         ));
     }
 
     for topic in image.topics() {
         let config = gateway.topic_config(topic.id);
-        for (number, partition) in
-            (0..).zip(&topic.partitions).filter(|it| it.1.isr.contains(&node))
+        for (partition_index, partition) in
+            (0..).zip(&topic.partitions).filter(|(_, partition)| partition.isr.contains(&node))
         {
-            let needed =
-                config.as_ref().map_or(1, |it| it.min_in_sync(topic.factor(number))).max(1);
-            let mut left = partition.isr.iter().filter(|it| stays(**it)).count();
-            if let Some(moving) = topic.reassignments.get(&number)
-                && moving.target.contains(&node)
+            let min_isr = config
+                .as_ref()
+                .map_or(1, |config| config.min_in_sync(topic.factor(partition_index)))
+                .max(1);
+            let mut remaining_isr =
+                partition.isr.iter().filter(|replica| stays_up(**replica)).count();
+            if let Some(reassignment) = topic.reassignments.get(&partition_index)
+                && reassignment.target.contains(&node)
             {
-                // The move can end at any time, and drop the other replicas.
-                left = left.min(moving.target.len() - 1);
+                // The reassignment can end at any time, and drop the other replicas.
+                remaining_isr = remaining_isr.min(reassignment.target.len() - 1);
             }
 
-            let is_final =
-                left + 1 >= partition.replicas.len() && !image.will_add_replica(topic, partition);
-            if left >= needed || (counted == Counted::Temporary && is_final) {
+            // All other replicas are in sync and no more will come, so waiting cannot help.
+            let is_permanent = remaining_isr + 1 >= partition.replicas.len()
+                && !image.will_add_replica(topic, partition);
+            if remaining_isr >= min_isr || (scope == ReasonScope::Temporary && is_permanent) {
                 continue;
             }
-            if reasons.len() < NAMED_MAX
+            if reasons.len() < NAMED_PARTITIONS_MAX
                 && agent.may(Action::Describe, Resource::topic(&topic.name))
             {
-                reasons.push(format!("Partition {number} of '{}' would have {left} replicas in sync, and needs {needed}.", topic.name));
+                reasons.push(format!("Partition {partition_index} of '{}' would have {remaining_isr} replicas in sync, and needs {min_isr}.", topic.name));
             } else {
-                others += 1;
+                unnamed_partitions += 1;
             }
         }
     }
-    if others > 0 {
-        reasons.push(format!("Other partitions that would lack replicas: {others}."));
+    if unnamed_partitions > 0 {
+        reasons.push(format!("Other partitions that would lack replicas: {unnamed_partitions}."));
     }
 
-    let arriving = count_arriving(gateway, node, counted);
-    if arriving > 0 {
+    let incoming_count = count_incoming_partitions_at_risk(gateway, node, scope);
+    if incoming_count > 0 {
         reasons.push(format!(
-            "Partitions that need all their replicas, and that the cluster may still move to node {node}: {arriving}. \
+            "Partitions that need all their replicas, and that the cluster may still move to node {node}: {incoming_count}. \
              'walser cluster rebalance --pause' keeps it from beginning further moves."
         ));
     }
 
+    // The nodes that are stopping are no reason by themselves, but explain the others.
     if !reasons.is_empty() {
-        reasons.splice(..0, stopping.iter().map(|other| format!("Node {other} is stopping.")));
+        reasons.splice(
+            ..0,
+            other_stopping_nodes.iter().map(|other| format!("Node {other} is stopping.")),
+        );
     }
 
-    let demoted = image.brokers().find(|it| stays(it.id) && image.is_kept_out_of_sync(it.id));
+    // The controller keeps a slow (demoted) node out of the ISRs, so waiting for it would be in vain.
+    let demoted =
+        image.brokers().find(|broker| stays_up(broker.id) && image.is_kept_out_of_sync(broker.id));
     if let Some(demoted) = demoted
         && !reasons.is_empty()
     {

@@ -1,4 +1,4 @@
-//! A question about a permission, and its answer.
+//! A query about a permission, and its result.
 
 use std::net::IpAddr;
 
@@ -26,6 +26,7 @@ pub struct PermissionQuery {
 impl PermissionQuery {
     /// The principal and the address, as authorization checks take them.
     #[must_use]
+    #[deprecated = "RN:pub:9053679:who:principal_and_address"]
     pub fn who(&self) -> (&str, IpAddr) {
         (&self.principal, self.address)
     }
@@ -38,6 +39,7 @@ impl PermissionQuery {
 
     /// The rest of the name, if the resource is a topic whose name has this prefix.
     #[must_use]
+    #[deprecated = "RN:pub:8472685:topic_after:strip_topic_prefix"]
     pub fn topic_after(&self, prefix: &str) -> Option<&str> {
         self.name.strip_prefix(prefix).filter(|_| self.kind == ResourceKind::Topic)
     }
@@ -46,6 +48,7 @@ impl PermissionQuery {
 /// The answer to a permission check.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "http", derive(schemars::JsonSchema), schemars(rename = "Decision"))]
+#[deprecated = "RN:pub:1476756:Verdict:PermissionDecision"]
 pub struct Verdict {
     /// Whether the request is allowed.
     pub allowed: bool,
@@ -54,7 +57,8 @@ pub struct Verdict {
 }
 
 impl Verdict {
-    /// A refusal that no ACL can lift.
+    /// A denial that no ACL can lift.
+    #[deprecated = "RN:pub:3658413:refused:denied"]
     pub fn refused(reason: impl Into<String>) -> Verdict {
         Verdict { allowed: false, reason: reason.into() }
     }
