@@ -14,6 +14,7 @@ impl Accounts for NodeAccounts {
         self.0.image().policy().clone()
     }
 
+    /// Whether the ACLs let a principal publish to or read at least one MQTT topic.
     fn has_rights(&self, principal: &str) -> bool {
         let config = self.0.config();
         security::Decision::may_use_names(

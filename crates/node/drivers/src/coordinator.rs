@@ -26,15 +26,16 @@ use tokio::sync::{Notify, mpsc, oneshot};
 pub use coordinators::accounts::Accounts;
 pub use coordinators::{CoordinatorRecord, Token, partition_for};
 
+use self::batches::LargeRecord;
 pub use self::machine::{Machine, Step, Unavailable};
 pub use crate::accounts::NodeAccounts;
-pub use crate::positions::fresh_recovery;
+pub use crate::elections::fresh_recovery;
 use replicas::append::acknowledged;
 
 /// How long timers wait while their partition cannot take records.
-const ROOM_PAUSE: Duration = Duration::from_millis(200);
+const NO_CAPACITY_PAUSE: Duration = Duration::from_millis(200);
 
-/// All shards that this broker coordinates.
+/// Runs the state machines of one internal topic: one for each partition that this broker leads, which is called a shard.
 #[derive(Debug)]
 pub struct Coordinator<M: Machine> {
     env: Env,
@@ -45,9 +46,9 @@ pub struct Coordinator<M: Machine> {
     shards: RwLock<BTreeMap<i32, Arc<Shard<M>>>>,
     partition_count: RwLock<Option<u32>>,
     /// Notified when a deadline may be earlier than before.
-    sooner: Notify,
+    timer_wakeup: Notify,
     /// Notified when the leadership has changed.
-    led: Notify,
+    leadership_changed: Notify,
     tasks: mpsc::UnboundedSender<DueTask<M::Task>>,
 }
 
@@ -60,54 +61,63 @@ pub struct DueTask<T> {
     pub epoch: LeaderEpoch,
     /// The task begins once everything below this offset of the partition is acknowledged. If that never happens, the shard that
     /// replays the partition next issues the task again.
+    #[deprecated = "RN:pub:2367198:after:after_offset"]
     pub after: Offset,
     /// What has to be done.
     pub task: T,
 }
 
-/// One partition of the topic.
+/// One partition of the internal topic that this broker leads, with its state machine.
 #[derive(Debug)]
 pub struct Shard<M: Machine> {
     partition: Arc<Partition>,
     /// The leader epoch in which this broker coordinates the shard.
     epoch: LeaderEpoch,
-    state: Mutex<State<M>>,
+    state: Mutex<ShardState<M>>,
 }
 
 #[derive(Debug)]
-struct State<M: Machine> {
+struct ShardState<M: Machine> {
     /// `None` while the partition is replayed.
     machine: Option<M>,
-    parked: HashMap<Token, oneshot::Sender<Answer<M::Reply>>>,
-    token_next: u64,
-    /// The log refused records of the machine, so the shard has to be replayed.
-    stale: bool,
+    /// The requests that the machine will reply to later, such as a JoinGroup during a rebalance.
+    parked_requests: HashMap<Token, oneshot::Sender<PendingReply<M::Reply>>>,
+    next_token: u64,
+    /// The log rejected records of the machine, so the shard has to be replayed.
+    needs_reload: bool,
     /// The end offset of the shard's records.
-    appended: Offset,
+    end_offset: Offset,
     deadline: Option<Duration>,
     /// Another broker coordinates the shard now.
-    resigned: bool,
+    has_resigned: bool,
 }
 
 /// A reply, and the high watermark at which it may be sent.
-type Answer<R> = (R, Offset);
+type PendingReply<R> = (R, Offset);
 
-impl<M: Machine> Default for State<M> {
-    fn default() -> State<M> {
-        State {
+/// What has become of a request after its machine has handled it.
+enum RequestState<R> {
+    Replied(PendingReply<R>),
+    /// The machine will reply later, through this channel.
+    Parked(oneshot::Receiver<PendingReply<R>>),
+}
+
+impl<M: Machine> Default for ShardState<M> {
+    fn default() -> ShardState<M> {
+        ShardState {
             machine: None,
-            parked: HashMap::new(),
-            token_next: 0,
-            stale: false,
-            appended: Offset::ZERO,
+            parked_requests: HashMap::new(),
+            next_token: 0,
+            needs_reload: false,
+            end_offset: Offset::ZERO,
             deadline: None,
-            resigned: false,
+            has_resigned: false,
         }
     }
 }
 
 impl<M: Machine> Coordinator<M> {
-    /// Tasks of the machines are sent to `tasks`.
+    /// Creates a coordinator without shards. Its state machines get `config`, and their follow-up work is sent to `tasks`. A reply waits up to `commit_timeout` for replication.
     pub fn new(
         env: Env,
         config: M::Config,
@@ -122,8 +132,8 @@ impl<M: Machine> Coordinator<M> {
             quorum,
             shards: RwLock::default(),
             partition_count: RwLock::default(),
-            sooner: Notify::new(),
-            led: Notify::new(),
+            timer_wakeup: Notify::new(),
+            leadership_changed: Notify::new(),
             tasks,
         }
     }
@@ -155,14 +165,22 @@ impl<M: Machine> Coordinator<M> {
     }
 
     /// The shards that the metadata on this node still gives to this broker.
+    #[deprecated = "RN:pub:9782407:led_shards:leader_shards"]
     pub fn led_shards(&self) -> Vec<Arc<Shard<M>>> {
         let image = self.quorum.image();
-        self.shards.read().values().filter(|shard| !shard.has_ended_in(&image)).cloned().collect()
+        self.shards
+            .read()
+            .values()
+            .filter(|shard| !shard.is_superseded_in(&image))
+            .cloned()
+            .collect()
     }
 
-    /// Passes a request to a shard. Waits for the reply and for stable storage. `verification` is needed for
-    /// the first records of a transaction.
+    /// Passes a request to the state machine of a shard (a partition of the internal topic), and appends the resulting records. Returns the reply once those are committed, or an error reply if this broker cannot coordinate the shard now.
+    ///
+    /// `verification` proves that the partition belongs to the producer's transaction, which the first records of a transaction need.
     #[env::boxed]
+    #[deprecated = "RN:pub:1085917:ask:submit"]
     pub async fn ask(
         &self,
         shard: &Arc<Shard<M>>,
@@ -170,87 +188,90 @@ impl<M: Machine> Coordinator<M> {
         verification: Option<Verification>,
     ) -> M::Reply {
         if self.quorum.is_cut_off() {
+            // Without contact to the quorum, this broker may have been replaced unawares.
             return M::refuse(&request, Unavailable::NotCoordinator);
         }
 
-        // Refuse early what the log would refuse, because the whole shard has to be replayed after a refused append.
+        // Rejects early what the log would reject, because the whole shard has to be replayed after a failed append.
         if M::may_write(&request)
             && (shard.partition.lacks_replicas() || !M::has_room(&shard.partition, Some(&request)))
         {
             return M::refuse(&request, Unavailable::NotAvailable);
         }
 
-        // The machine consumes the request, so this builds the refusal in advance.
-        let refusal_if_replaced =
+        // If this broker's metadata may be outdated, the reply may have to be an error. The machine consumes the request, so this builds that error in advance.
+        let error_if_replaced =
             (!self.is_current(shard)).then(|| M::refuse(&request, Unavailable::NotCoordinator));
 
         let has_records;
-        let waiting = {
+        let request_state = {
             let mut state = shard.state.lock();
-            // Checked under the lock, because the machine cannot take back what the log refuses.
+            // Checked under the lock, because the machine cannot take back what the log rejects.
             if let Some((producer, epoch)) = M::transaction(&request)
                 && shard.partition.check_transaction(producer, epoch, verification).is_err()
             {
                 return M::refuse(&request, Unavailable::NotAvailable);
             }
 
-            let token = Token(state.token_next);
-            state.token_next += 1;
-            let resigned = state.resigned;
+            let token = Token(state.next_token);
+            state.next_token += 1;
+            let has_resigned = state.has_resigned;
             let Some(machine) = state.machine.as_mut() else {
-                let why = if resigned { Unavailable::NotCoordinator } else { Unavailable::Loading };
-                return M::refuse(&request, why);
+                let error =
+                    if has_resigned { Unavailable::NotCoordinator } else { Unavailable::Loading };
+                return M::refuse(&request, error);
             };
 
-            let (now, wall) = self.now_for(machine);
-            let step = machine.take(now, wall, token, request);
+            let (now, wall_time) = self.read_clocks_for(machine);
+            let step = machine.take(now, wall_time, token, request);
             has_records = !step.records.is_empty();
-            self.carry_out(shard, &mut state, step, Some(token), verification)
+            self.apply_step(shard, &mut state, step, Some(token), verification)
         };
 
-        let is_write = has_records && waiting.is_ok();
-        let answered = match waiting {
-            Ok(answer) => Ok(answer),
-            Err(parked) => parked.await,
+        let is_write = has_records && matches!(request_state, RequestState::Replied(_));
+        let pending = match request_state {
+            RequestState::Replied(pending_reply) => Ok(pending_reply),
+            RequestState::Parked(receiver) => receiver.await,
         };
-        let Ok((reply, visible_at)) = answered else {
+        let Ok((reply, required_offset)) = pending else {
             // The broker is stopping, and will end the connection.
             return std::future::pending().await;
         };
 
         // A write needs no such check, because a coordinator that was replaced cannot commit it.
-        if let Some(refusal) = refusal_if_replaced
+        if let Some(error_reply) = error_if_replaced
             && !is_write
             && !self.confirm(shard).await
         {
-            return refusal;
+            return error_reply;
         }
 
-        match self.committed(shard, visible_at).await {
+        match self.await_commit(shard, required_offset).await {
             Ok(()) => reply,
-            Err(why) => M::replace(reply, why),
+            Err(error) => M::replace(reply, error),
         }
     }
 
-    /// Whether no other node has taken over the shard. Waits if this node has heard of metadata that it lacks. A node that is cut off
-    /// hears of nothing, so the caller has to check that too.
+    /// Whether this broker still leads the shard's partition. If the node has heard of newer metadata, waits for that first. A node without contact to the quorum hears of nothing, so the caller has to check that too.
+    #[deprecated = "RN:pub:5825569:confirm:confirm_leadership"]
     pub async fn confirm(&self, shard: &Shard<M>) -> bool {
         self.is_current(shard)
             || env::clock::timeout(self.commit_timeout, self.quorum.announced_image())
                 .await
-                .is_some_and(|image| !shard.has_ended_in(&image))
+                .is_some_and(|image| !shard.is_superseded_in(&image))
     }
 
-    /// Whether the node has all metadata that it has heard of, and that metadata leaves the shard here.
+    /// Whether the node has all metadata that it has heard of, and still leads the shard's partition according to it.
     #[must_use]
+    #[deprecated = "RN:pub:9177777:is_current:is_confirmed_leader"]
     pub fn is_current(&self, shard: &Shard<M>) -> bool {
-        self.quorum.current_image().is_some_and(|image| !shard.has_ended_in(&image))
+        self.quorum.current_image().is_some_and(|image| !shard.is_superseded_in(&image))
     }
 
-    /// Waits until all records of the shard below an offset are acknowledged.
-    async fn committed(&self, shard: &Shard<M>, offset: Offset) -> Result<(), Unavailable> {
-        let stored = acknowledged(&shard.partition, offset, shard.epoch);
-        match env::clock::timeout(self.commit_timeout, stored).await {
+    /// Waits until all records of the shard's partition below `offset` are acknowledged by its replicas. Fails after the commit timeout, or if this broker may no longer be the coordinator.
+    async fn await_commit(&self, shard: &Shard<M>, offset: Offset) -> Result<(), Unavailable> {
+        let acknowledgement = acknowledged(&shard.partition, offset, shard.epoch);
+        match env::clock::timeout(self.commit_timeout, acknowledgement).await {
             // Another node may coordinate the shard by now, and know newer state. Checked last, because this
             // process may have been frozen meanwhile.
             Some(Ok(())) if self.quorum.is_cut_off() => Err(Unavailable::NotCoordinator),
@@ -260,7 +281,8 @@ impl<M: Machine> Coordinator<M> {
         }
     }
 
-    /// Changes a machine without a client's request. Does nothing while the shard is replayed.
+    /// Changes a shard's state machine without a client's request, and appends the resulting records. `change` also gets the monotonic and the wall time. Does nothing while the shard is loading.
+    #[deprecated = "RN:pub:3521125:change:update_machine"]
     pub fn change(
         &self,
         shard: &Arc<Shard<M>>,
@@ -268,45 +290,47 @@ impl<M: Machine> Coordinator<M> {
     ) {
         let mut state = shard.state.lock();
         if let Some(machine) = state.machine.as_mut() {
-            let (now, wall) = self.now_for(machine);
-            let step = change(machine, now, wall);
-            let _ = self.carry_out(shard, &mut state, step, None, None);
+            let (now, wall_time) = self.read_clocks_for(machine);
+            let step = change(machine, now, wall_time);
+            self.apply_step(shard, &mut state, step, None, None);
         }
     }
 
-    /// Writes a transaction's end marker to the shard's partition and tells the machine. `None` if the shard
-    /// is still being replayed.
+    /// Writes a transaction's commit or abort marker to the shard's partition, and tells its state machine the outcome. `None` if the shard is still loading.
     pub(crate) fn write_marker(
         &self,
         shard: &Shard<M>,
         marker: &Marker,
     ) -> Option<Result<Appended, AppendRefusal>> {
         let mut state = shard.state.lock();
+        // The machine has to learn the outcome, so nothing is appended without one.
         state.machine.as_ref()?;
         let appended = shard.partition.append_marker(marker);
         if let (Ok(appended), Some(machine)) = (&appended, state.machine.as_mut()) {
             machine.end_transaction(marker.producer_id, marker.committed);
-            state.appended = state.appended.max(appended.acknowledged_at);
+            state.end_offset = state.end_offset.max(appended.acknowledged_at);
         }
         Some(appended)
     }
 
-    /// Appends the records of a step, sends its tasks, and releases the replies to parked requests. Returns the reply to the request
-    /// `current`, or a receiver for that reply if the machine has parked the request.
-    fn carry_out(
+    /// Carries out what a state machine has decided in one step: appends its records, sends its follow-up tasks, and passes its replies to the requests that wait for them. Also updates the shard's timer.
+    ///
+    /// `request_token` identifies the request that caused the step, if any. The result has that request's reply, or a channel on which it will arrive.
+    fn apply_step(
         &self,
         shard: &Arc<Shard<M>>,
-        state: &mut State<M>,
+        state: &mut ShardState<M>,
         mut step: Step<M>,
-        current: Option<Token>,
+        request_token: Option<Token>,
         verification: Option<Verification>,
-    ) -> Result<Answer<M::Reply>, oneshot::Receiver<Answer<M::Reply>>> {
-        let visible_at = if step.records.is_empty() {
-            if step.barrier { state.appended } else { Offset::ZERO }
+    ) -> RequestState<M::Reply> {
+        // Replies and tasks have to wait until the high watermark reaches this offset.
+        let required_offset = if step.records.is_empty() {
+            if step.barrier { state.end_offset } else { Offset::ZERO }
         } else {
-            match self.append(shard, &step.records, step.transaction, verification) {
+            match self.append_records(shard, &step.records, step.transaction, verification) {
                 Ok(end) => {
-                    state.appended = end;
+                    state.end_offset = end;
                     end
                 }
                 Err(error) => {
@@ -317,7 +341,7 @@ impl<M: Machine> Coordinator<M> {
                         error,
                         "records of a coordinator were not appended"
                     );
-                    self.fail(state, &mut step);
+                    self.handle_failed_append(state, &mut step);
                     Offset::ZERO
                 }
             }
@@ -327,61 +351,62 @@ impl<M: Machine> Coordinator<M> {
             let epoch = shard.epoch;
             let shard = shard.partition.id().index;
             // Fails if the broker is stopping.
-            let _ = self.tasks.send(DueTask { shard, epoch, after: visible_at, task });
+            let _ = self.tasks.send(DueTask { shard, epoch, after: required_offset, task });
         }
 
-        let current_reply = current.and_then(|current| {
-            let at = step.replies.iter().position(|(token, _)| *token == current)?;
-            Some(step.replies.swap_remove(at).1)
+        let request_reply = request_token.and_then(|request_token| {
+            let index = step.replies.iter().position(|(token, _)| *token == request_token)?;
+            let (_, reply) = step.replies.swap_remove(index);
+            Some(reply)
         });
-        state.release(step.replies, visible_at);
+        state.send_parked_replies(step.replies, required_offset);
 
         let deadline = state.machine.as_ref().and_then(M::deadline);
-        if deadline.is_some_and(|new| state.deadline.is_none_or(|known| new < known)) {
-            self.sooner.notify_one();
+        if deadline.is_some_and(|new| state.deadline.is_none_or(|old| new < old)) {
+            self.timer_wakeup.notify_one();
         }
 
         state.deadline = deadline;
-        match (current_reply, current) {
-            (Some(reply), _) => Ok((reply, visible_at)),
-            (None, current) => {
-                let (sender, receiver) = oneshot::channel();
-                if let Some(current) = current {
-                    state.parked.insert(current, sender);
-                }
-                Err(receiver)
-            }
+        if let Some(reply) = request_reply {
+            return RequestState::Replied((reply, required_offset));
         }
+        let (sender, receiver) = oneshot::channel();
+        if let Some(request_token) = request_token {
+            state.parked_requests.insert(request_token, sender);
+        }
+        RequestState::Parked(receiver)
     }
 
-    /// Appends the records of one step to the shard's partition. Returns the high watermark at which they are acknowledged.
-    fn append(
+    /// Appends a state machine's records to the shard's partition, as part of `transaction` if there is one. Returns the high watermark at which they are acknowledged.
+    fn append_records(
         &self,
         shard: &Shard<M>,
         records: &[CoordinatorRecord],
         transaction: Option<(ProducerId, ProducerEpoch)>,
         verification: Option<Verification>,
     ) -> Result<Offset, String> {
-        let (_, wall) = self.now();
+        let (_, wall_time) = self.read_clocks();
         // Records that are all tombstones are accepted on a full disk as well.
-        let is_removal = records.iter().all(|record| record.value.is_none());
+        let only_tombstones = records.iter().all(|record| record.value.is_none());
         let origin = match verification {
             Some(verification) if transaction.is_some() => Origin::TransactionOffsets(verification),
-            _ if is_removal => Origin::Internal,
+            _ if only_tombstones => Origin::Internal,
             _ => Origin::Coordinator,
         };
 
         let mut end = Offset::ZERO;
+        let large_record =
+            if M::HAS_FULL_RECORDS { LargeRecord::BeginsBatch } else { LargeRecord::JoinsBatch };
         // Every prefix of the records can be replayed, so a large change may take several batches.
-        for records in batches::split(records, M::HAS_FULL_RECORDS, M::belong_together) {
+        for records in batches::split_into_batches(records, large_record, M::belong_together) {
             let mut batch = BatchBuilder::new(Codec::None);
             if let Some((producer, epoch)) = transaction {
-                // As in Kafka. The log does not check the sequence numbers of coordinators.
+                // Sequence number 0, as in Kafka. The log does not check the sequence numbers of coordinators.
                 batch = batch.producer(producer, epoch, 0).transactional();
             }
 
             for record in records {
-                batch.push(wall, Some(&record.key), record.value.as_deref(), &[]);
+                batch.push(wall_time, Some(&record.key), record.value.as_deref(), &[]);
             }
 
             let batch = batch.build().map_err(|error| error.to_string())?;
@@ -391,70 +416,71 @@ impl<M: Machine> Coordinator<M> {
         Ok(end)
     }
 
-    /// Handles a failed append: all clients have to retry, and the shard is replayed from the log. If the
-    /// log is fenced, the shard stays closed until a restart.
-    fn fail(&self, state: &mut State<M>, step: &mut Step<M>) {
+    /// Handles a failed append, after which the state machine is ahead of its log. Drops the machine, turns all its replies into retriable errors, and has the shard replayed from the log. If the log is fenced, the shard stays closed until a restart.
+    fn handle_failed_append(&self, state: &mut ShardState<M>, step: &mut Step<M>) {
         step.tasks.clear();
         let replies = std::mem::take(&mut step.replies).into_iter();
-        let refuse = |(token, reply)| (token, M::replace(reply, Unavailable::NotAvailable));
-        step.replies.extend(replies.map(refuse));
-        state.stale = true;
-        self.sooner.notify_one();
+        let into_error = |(token, reply)| (token, M::replace(reply, Unavailable::NotAvailable));
+        step.replies.extend(replies.map(into_error));
+        state.needs_reload = true;
+        self.timer_wakeup.notify_one();
         if let Some(mut machine) = state.machine.take() {
             step.replies.extend(machine.end(Unavailable::NotAvailable));
         }
     }
 
-    /// Runs the timers of all shards, as long as the broker runs.
+    /// Runs the timers of all shards' state machines, and reloads the shards whose append has failed, as long as the broker runs.
+    #[deprecated = "RN:pub:3806509:keep_time:run_timer_loop"]
     pub async fn keep_time(self: Arc<Self>) {
         loop {
-            self.replay_stale();
-            let due = {
+            self.reload_failed_shards();
+            let deadline = {
                 let shards = self.shards.read();
                 shards.values().filter_map(|shard| shard.state.lock().deadline).min()
             };
             let now = self.env.clock.monotonic();
 
-            match due {
-                Some(due) if due <= now => self.tick(now),
-                Some(due) => {
-                    let _ = env::clock::timeout(due - now, self.sooner.notified()).await;
+            match deadline {
+                Some(deadline) if deadline <= now => self.run_due_timers(now),
+                Some(deadline) => {
+                    let _ = env::clock::timeout(deadline - now, self.timer_wakeup.notified()).await;
                 }
-                None => self.sooner.notified().await,
+                None => self.timer_wakeup.notified().await,
             }
         }
     }
 
-    /// Runs the timers of each shard whose deadline has passed. Postpones those of a shard whose partition has no room.
-    fn tick(&self, now: Duration) {
+    /// Runs the timers of each shard's state machine whose deadline has passed. Postpones them if the partition could not take the records that they may write.
+    fn run_due_timers(&self, now: Duration) {
         for shard in self.shards() {
             let mut state = shard.state.lock();
             if state.deadline.is_none_or(|deadline| deadline > now) {
                 continue;
             }
 
-            let (now, _) = self.now();
+            let (now, _) = self.read_clocks();
             match state.machine.as_mut() {
                 Some(_) if !M::has_room(&shard.partition, None) => {
-                    state.deadline = Some(now + ROOM_PAUSE);
+                    state.deadline = Some(now + NO_CAPACITY_PAUSE);
                 }
                 Some(machine) => {
-                    let (now, wall) = self.now_for(machine);
-                    let step = machine.run_timers(now, wall);
-                    let _ = self.carry_out(&shard, &mut state, step, None, None);
+                    let (now, wall_time) = self.read_clocks_for(machine);
+                    let step = machine.run_timers(now, wall_time);
+                    self.apply_step(&shard, &mut state, step, None, None);
                 }
+                // The shard is loading, and gets a new deadline afterwards.
                 None => state.deadline = None,
             }
         }
     }
 
     /// Returns the monotonic and the wall time, after telling the machine how uncertain the wall time is.
-    fn now_for(&self, machine: &mut M) -> (Duration, Timestamp) {
+    fn read_clocks_for(&self, machine: &mut M) -> (Duration, Timestamp) {
         machine.doubt_time(self.quorum.time_doubt_ms());
-        self.now()
+        self.read_clocks()
     }
 
-    fn now(&self) -> (Duration, Timestamp) {
+    fn read_clocks(&self) -> (Duration, Timestamp) {
         (self.env.clock.monotonic(), Timestamp(self.env.clock.wall_ms()))
     }
 }
@@ -470,44 +496,47 @@ impl<M: Machine> Shard<M> {
         self.epoch
     }
 
-    /// The number of its partition.
+    /// The index of its partition.
     #[must_use]
+    #[deprecated = "RN:pub:4338732:number:partition_index"]
     pub fn number(&self) -> i32 {
         self.partition.id().index
     }
 
-    /// Calls `look` with the machine, unless the shard is being replayed.
-    pub fn look(&self, look: impl FnOnce(&M)) {
+    /// Calls `read` with the state machine, unless the shard is loading.
+    #[deprecated = "RN:pub:6611787:look:with_machine"]
+    pub fn look(&self, read: impl FnOnce(&M)) {
         if let Some(machine) = &self.state.lock().machine {
-            look(machine);
+            read(machine);
         }
     }
 
-    /// Enters the claims of the machine's readers, unless the shard is being replayed.
+    /// Adds to `report` the offsets that the readers of this shard's state machine have not finished (their claims), so that retention keeps those. Does nothing while the shard is loading.
     pub(crate) fn report_claims(&self, report: &mut crate::claims::ClaimsReport) {
         let state = self.state.lock();
         if let Some(machine) = &state.machine {
             machine.report_claims(report);
-            let copied_end = M::COPIES_RECORDS.then_some(state.appended);
-            report.cover(self.partition.clone(), self.epoch, copied_end);
+            // A machine that copies records needs the originals until its own log has the copies safely.
+            let copied_end = M::COPIES_RECORDS.then_some(state.end_offset);
+            report.mark_shard_reported(self.partition.clone(), self.epoch, copied_end);
         }
     }
 
-    /// Whether the partition has a later leader epoch in the metadata. The replica may not have its new role yet.
-    fn has_ended_in(&self, image: &Image) -> bool {
+    /// Whether the metadata shows that the shard's partition is deleted, or has a later leader epoch. The local replica may not have its new role yet.
+    fn is_superseded_in(&self, image: &Image) -> bool {
         let id = self.partition.id();
         let partition = image.topic_by_id(id.topic_id).and_then(|topic| topic.partition(id.index));
         partition.is_none_or(|partition| partition.leader_epoch > self.epoch)
     }
 }
 
-impl<M: Machine> State<M> {
-    /// Sends each reply to its parked request, with the high watermark that the request has to wait for.
-    fn release(&mut self, replies: Vec<(Token, M::Reply)>, visible_at: Offset) {
+impl<M: Machine> ShardState<M> {
+    /// Sends each reply to the request that waits for it, with the high watermark that has to be reached before the client gets it.
+    fn send_parked_replies(&mut self, replies: Vec<(Token, M::Reply)>, required_offset: Offset) {
         for (token, reply) in replies {
-            if let Some(parked) = self.parked.remove(&token) {
+            if let Some(sender) = self.parked_requests.remove(&token) {
                 // Fails if the connection was closed.
-                let _ = parked.send((reply, visible_at));
+                let _ = sender.send((reply, required_offset));
             }
         }
     }

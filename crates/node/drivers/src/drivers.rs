@@ -17,13 +17,13 @@ use crate::claims::ClaimsReport;
 use crate::coordinator::{Coordinator, Machine};
 use crate::delay::Delays;
 use crate::drops::Drops;
+use crate::elections::last_truncation_epoch;
 use crate::groups::Groups;
-use crate::positions::last_loss;
 use crate::queues::{Leases, Queues};
 use crate::register::Register;
 use crate::transactions::Transactions;
 
-/// All drivers. Each holds handles only to those before it.
+/// The parts of a node that run groups, transactions, queues and delayed delivery over its partitions. Each holds handles only to those before it.
 #[derive(Debug)]
 pub struct Drivers {
     pub(crate) replicas: Arc<Replicas>,
@@ -39,7 +39,8 @@ pub struct Drivers {
     pub queues: Arc<Queues>,
     /// Queues that deliver single records under leases.
     pub leases: Arc<Leases>,
-    /// What the readers of this node's partitions need.
+    /// Collects what the readers of this node's partitions need, and deletes the rest.
+    #[deprecated = "RN:pub:2948964:register:claim_collector"]
     pub register: Arc<Register>,
     /// The coordinator of each internal topic.
     coordinators: RwLock<Vec<Arc<dyn AnyCoordinator>>>,
@@ -48,7 +49,7 @@ pub struct Drivers {
 /// A [`Coordinator`] of any machine.
 trait AnyCoordinator: Any + Send + Sync {
     fn runs_on(&self, topic: &Topic) -> bool;
-    fn follow(self: Arc<Self>, topic: &Topic);
+    fn follow_topic(self: Arc<Self>, topic: &Topic);
     fn resign(&self);
     fn report_claims(&self, report: &mut ClaimsReport);
     fn retry_loads(&self);
@@ -59,7 +60,7 @@ impl<M: Machine> AnyCoordinator for Coordinator<M> {
         *topic.name == *M::TOPIC && (topic.internal || !M::MAY_BE_ORDINARY)
     }
 
-    fn follow(self: Arc<Self>, topic: &Topic) {
+    fn follow_topic(self: Arc<Self>, topic: &Topic) {
         let count = u32::try_from(topic.partition_count()).unwrap_or(u32::MAX);
         self.follow_leadership(&topic.partitions(), count);
     }
@@ -80,7 +81,7 @@ impl<M: Machine> AnyCoordinator for Coordinator<M> {
 }
 
 impl Drivers {
-    /// Drivers that lead nothing yet.
+    /// Creates the coordinators of groups, transactions and queues, and the other parts that run on a node's partitions. They lead nothing yet.
     #[must_use]
     pub fn new(replicas: Arc<Replicas>) -> Drivers {
         let groups = Arc::new(Groups::new(replicas.clone()));
@@ -94,7 +95,8 @@ impl Drivers {
             transactions.coordinator.clone(),
             queues.coordinator.clone(),
         ]);
-        let register = Arc::new(Register::new(replicas.clone(), delays.clone(), queues.clone()));
+        let claim_collector =
+            Arc::new(Register::new(replicas.clone(), delays.clone(), queues.clone()));
         Drivers {
             replicas,
             groups,
@@ -103,39 +105,41 @@ impl Drivers {
             delays,
             queues,
             leases,
-            register,
+            register: claim_collector,
             coordinators,
         }
     }
 
-    /// Makes a coordinator follow the leadership of its topic from now on. The caller runs [`Coordinator::keep_time`].
+    /// Adds a protocol's coordinator, which from now on follows the leadership of its internal topic. The caller runs [`Coordinator::keep_time`].
+    #[deprecated = "RN:pub:9552676:register:register_coordinator"]
     pub fn register<M: Machine>(&self, coordinator: &Arc<Coordinator<M>>) {
         // Holding the lock keeps a newer change of leadership from being applied before this one.
-        let mut all = self.coordinators.write();
-        all.push(coordinator.clone());
+        let mut coordinators = self.coordinators.write();
+        coordinators.push(coordinator.clone());
         if let Ok(topic) = self.replicas.topic(TopicRef::Name(M::TOPIC))
             && coordinator.runs_on(&topic)
         {
-            coordinator.clone().follow(&topic);
+            coordinator.clone().follow_topic(&topic);
         }
     }
 
-    /// Calls `look` with each machine of one kind that is loaded, unless another node has taken it over.
-    pub fn look<M: Machine>(&self, mut look: impl FnMut(&M)) {
-        let of_kind = |it: &Arc<dyn AnyCoordinator>| {
-            (&**it as &dyn Any).downcast_ref().map(Coordinator::<M>::led_shards)
+    /// Calls `read` with each loaded state machine of type `M`, unless another node has taken over its partition.
+    #[deprecated = "RN:pub:9518707:look:for_each_machine"]
+    pub fn look<M: Machine>(&self, mut read: impl FnMut(&M)) {
+        let shards_of_type = |coordinator: &Arc<dyn AnyCoordinator>| {
+            (&**coordinator as &dyn Any).downcast_ref().map(Coordinator::<M>::led_shards)
         };
-        let shards = self.coordinators.read().iter().find_map(of_kind);
-        shards.iter().flatten().for_each(|it| it.look(&mut look));
+        let shards = self.coordinators.read().iter().find_map(shards_of_type);
+        shards.iter().flatten().for_each(|shard| shard.look(&mut read));
     }
 
     fn coordinator_of(&self, topic: &Topic) -> Option<Arc<dyn AnyCoordinator>> {
-        self.coordinators.read().iter().find(|it| it.runs_on(topic)).cloned()
+        self.coordinators.read().iter().find(|coordinator| coordinator.runs_on(topic)).cloned()
     }
 
-    /// Enters the claims of all readers whose progress this node has.
+    /// Adds to `report` the offsets that readers have not finished (their claims), from all coordinators of this node.
     pub(crate) fn report_claims(&self, report: &mut ClaimsReport) {
-        // A node that is cut off may have lost its shards without hearing of it.
+        // A node without contact to the quorum may have lost its shards without hearing of it.
         if !self.replicas.node.is_cut_off() {
             let coordinators = self.coordinators.read().clone();
             coordinators.iter().for_each(|coordinator| coordinator.report_claims(report));
@@ -144,44 +148,48 @@ impl Drivers {
 
     /// The last leader epoch in which a partition may have lost the end of its log; zero if there was none.
     #[must_use]
+    #[deprecated = "RN:pub:9672334:last_recovery:last_truncation_epoch"]
     pub fn last_recovery(&self, topic: TopicId, partition: i32) -> LeaderEpoch {
-        last_loss(&self.replicas.node.image(), topic, partition)
+        last_truncation_epoch(&self.replicas.node.image(), topic, partition)
     }
 
-    /// Starts the timers and the background tasks of all drivers.
+    /// Starts the timers and the background tasks of groups, transactions, queues, leases and retention by claims.
     pub fn spawn(&self, tasks: &mut JoinSet<()>) {
         tasks.spawn(self.groups.coordinator.clone().keep_time());
         tasks.spawn(self.transactions.coordinator.clone().keep_time());
-        tasks.spawn(self.transactions.clone().end_transactions());
-        tasks.spawn(self.transactions.clone().abort_forgotten());
-        tasks.spawn(self.queues.clone().run_queues());
+        tasks.spawn(self.transactions.clone().run_marker_writer());
+        tasks.spawn(self.transactions.clone().abort_hanging_transactions());
+        tasks.spawn(self.queues.clone().run());
         tasks.spawn(self.register.clone().run());
         let leases = self.leases.clone();
-        tasks.spawn(async move { leases.sweep().await });
+        tasks.spawn(async move { leases.expire_subscriptions().await });
     }
 }
 
 impl Observer for Drivers {
+    /// Passes a change of leadership in a topic to its coordinator if it is internal, and otherwise to delayed delivery.
     fn follow(&self, topic: &Topic) {
         match self.coordinator_of(topic) {
-            Some(coordinator) => coordinator.follow(topic),
+            Some(coordinator) => coordinator.follow_topic(topic),
             // The coordinator of this internal topic is not registered yet.
             None if topic.internal && InternalTopic::named(&topic.name).is_some() => {}
             None => self.delays.follow_leadership(topic),
         }
     }
 
+    /// Handles the deletion of a topic. For an internal one, its coordinator resigns. For any other, its committed offsets are deleted, and its undelivered messages are reported as dropped.
     fn forget(&self, topic: &Topic) {
         if let Some(coordinator) = self.coordinator_of(topic) {
             coordinator.resign();
         } else {
             self.groups.forget_topic(&topic.name, topic.id.0.into_bytes());
-            self.queues.forget_topic(topic);
-            self.delays.count_deleted(topic);
-            self.drops.forget(topic.id);
-            self.register.forget(topic.id);
+            self.queues.record_deleted_topic(topic);
+            self.delays.report_deleted_topic(topic);
+            self.drops.forget_topic(topic.id);
+            self.register.forget_topic(topic.id);
         }
-        self.delays.drop_resigned();
+        // Last, because the count of the delayed records above needs their workers.
+        self.delays.stop_outdated_workers();
     }
 
     fn retention_limit(&self, partition: &Partition, log: &Log) -> Result<Offset, LogError> {
@@ -193,7 +201,7 @@ impl Observer for Drivers {
     }
 
     fn retry_loads(&self) {
-        self.coordinators.read().iter().for_each(|it| it.retry_loads());
+        self.coordinators.read().iter().for_each(|coordinator| coordinator.retry_loads());
     }
 }
 

@@ -16,6 +16,7 @@ use tokio::sync::Notify;
 
 /// The kind of consumer that the dropped messages were waiting for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:2511435:Reader:ConsumerKind"]
 pub enum Reader {
     /// A queue of AMQP or STOMP.
     Queue,
@@ -29,7 +30,7 @@ pub enum Reader {
 
 /// Why messages were dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reason {
+pub(crate) enum DropReason {
     Retention,
     DeleteRecords,
     Compaction,
@@ -39,101 +40,127 @@ pub(crate) enum Reason {
 }
 
 /// The labels of the reasons, in their order.
-const LABELS: [&str; 6] =
+const REASON_LABELS: [&str; 6] =
     ["retention", "delete_records", "compaction", "topic_deleted", "recovery", "delivery_limit"];
 
-/// The dropped messages of a node.
+/// Counts the messages that this node has dropped before their consumers had them, and tracks the deletions that cause such drops.
 #[derive(Debug, Default)]
+#[deprecated = "RN:pub:1566823:Drops:DropCounters"]
 pub struct Drops {
-    totals: [[AtomicU64; LABELS.len()]; 4],
+    totals: [[AtomicU64; REASON_LABELS.len()]; 4],
     /// For each partition, the offset below which clients have deleted records through this node.
-    requested: Mutex<BTreeMap<(TopicId, i32), Offset>>,
+    requested_log_starts: Mutex<BTreeMap<(TopicId, i32), Offset>>,
     /// Partitions whose log start offset moves, until their queue has been opened to count what it lost.
-    shortened: Mutex<BTreeMap<(TopicId, i32), Arc<Partition>>>,
-    has_shortened: Notify,
+    trimmed_partitions: Mutex<BTreeMap<(TopicId, i32), Arc<Partition>>>,
+    has_trimmed_partitions: Notify,
 }
 
 impl Drops {
-    /// The label and the total of each reason that applies to a reader.
-    pub fn totals(&self, reader: Reader) -> impl Iterator<Item = (&'static str, u64)> {
-        let reasons = match reader {
-            Reader::Group => 0..LABELS.len(),
-            Reader::Queue | Reader::Share => 0..Reason::DeliveryLimit as usize,
-            Reader::Timer => Reason::TopicDeleted as usize..Reason::Recovery as usize,
+    /// The counts of dropped messages for one kind of consumer, for metrics. Returns the label and the total of each reason that can apply to that kind.
+    pub fn totals(&self, consumer_kind: Reader) -> impl Iterator<Item = (&'static str, u64)> {
+        let reasons: &[DropReason] = match consumer_kind {
+            Reader::Group => &[
+                DropReason::Retention,
+                DropReason::DeleteRecords,
+                DropReason::Compaction,
+                DropReason::TopicDeleted,
+                DropReason::Recovery,
+                DropReason::DeliveryLimit,
+            ],
+            Reader::Queue | Reader::Share => &[
+                DropReason::Retention,
+                DropReason::DeleteRecords,
+                DropReason::Compaction,
+                DropReason::TopicDeleted,
+                DropReason::Recovery,
+            ],
+            Reader::Timer => &[DropReason::TopicDeleted],
         };
-        reasons
-            .map(move |it| (LABELS[it], self.totals[reader as usize][it].load(Ordering::Relaxed)))
+        reasons.iter().map(move |&reason| {
+            let total = &self.totals[consumer_kind as usize][reason as usize];
+            (REASON_LABELS[reason as usize], total.load(Ordering::Relaxed))
+        })
     }
 
-    pub(crate) fn count(&self, reader: Reader, reason: Reason, messages: i64) {
-        let total = &self.totals[reader as usize][reason as usize];
+    pub(crate) fn add(&self, consumer_kind: Reader, reason: DropReason, messages: i64) {
+        let total = &self.totals[consumer_kind as usize][reason as usize];
         total.fetch_add(messages.try_into().unwrap_or(0), Ordering::Relaxed);
     }
 
-    /// Counts the dropped messages of a partition, and logs them. `group` is used only for [`Reader::Group`].
+    /// Records that messages of a partition were dropped before their consumers had them: in the metrics, in the list of recent drops for operators, and in the log. `group` is used only for [`Reader::Group`].
     pub(crate) fn report(
         &self,
-        reader: Reader,
+        consumer_kind: Reader,
         group: &str,
         topic: &str,
         partition: i32,
-        reason: Reason,
-        messages: i64,
+        reason: DropReason,
+        message_count: i64,
     ) {
-        if messages <= 0 {
+        if message_count <= 0 {
             return;
         }
-        self.count(reader, reason, messages);
+        self.add(consumer_kind, reason, message_count);
 
-        let reason = LABELS[reason as usize];
+        let reason = REASON_LABELS[reason as usize];
         let detail = format!("partition {partition}, before its readers had them");
-        let about = DropDetails { topic: Some(topic), place: None, detail: &detail };
-        activity::drops::note("", reason, messages.unsigned_abs(), about);
+        let details = DropDetails { topic: Some(topic), place: None, detail: &detail };
+        activity::drops::note("", reason, message_count.unsigned_abs(), details);
 
-        let group = (reader == Reader::Group).then_some(group);
+        let group = (consumer_kind == Reader::Group).then_some(group);
         tracing::warn!(
             topic,
             partition,
-            ?reader,
+            reader = ?consumer_kind,
             group,
             reason,
-            messages,
+            messages = message_count,
             "waiting messages were dropped"
         );
     }
 
-    /// Notes that a client has deleted the records below an offset.
-    pub(crate) fn note_request(&self, partition: &Arc<Partition>, start: Offset) {
-        self.requested.lock().insert(key(partition), start);
-        self.note_shortened(Some(partition.clone()));
+    /// Records that a client has deleted the records below `start` with DeleteRecords.
+    pub(crate) fn record_delete_request(&self, partition: &Arc<Partition>, start: Offset) {
+        self.requested_log_starts.lock().insert(partition_key(partition), start);
+        self.record_trim(Some(partition.clone()));
     }
 
-    /// Why the records below `end` are gone: a client's request, or retention. Only the node that took a request remembers it.
-    pub(crate) fn reason_below(&self, partition: &Partition, end: Offset) -> Reason {
+    /// Tells why the records below `end` are gone: a client's DeleteRecords, or retention. Only the node that took a request remembers it, but without retention there is no other cause.
+    pub(crate) fn deletion_reason(&self, partition: &Partition, end: Offset) -> DropReason {
         let config = partition.config();
-        let is_requested = self.requested.lock().get(&key(partition)).is_some_and(|it| *it >= end);
+        let is_requested = self
+            .requested_log_starts
+            .lock()
+            .get(&partition_key(partition))
+            .is_some_and(|start| *start >= end);
         let has_retention = config.retention_ms.or(config.retention_bytes).is_some();
-        if is_requested || !has_retention { Reason::DeleteRecords } else { Reason::Retention }
+        if is_requested || !has_retention {
+            DropReason::DeleteRecords
+        } else {
+            DropReason::Retention
+        }
     }
 
-    /// Notes that the start of a partition's log has moved, or is about to.
-    pub(crate) fn note_shortened(&self, partition: Option<Arc<Partition>>) {
-        self.shortened.lock().extend(partition.map(|partition| (key(&partition), partition)));
-        self.has_shortened.notify_one();
+    /// Records that the log start offset of a partition has moved, or is about to.
+    pub(crate) fn record_trim(&self, partition: Option<Arc<Partition>>) {
+        self.trimmed_partitions
+            .lock()
+            .extend(partition.map(|partition| (partition_key(&partition), partition)));
+        self.has_trimmed_partitions.notify_one();
     }
 
     /// Waits for partitions whose log start has moved, and takes them. Only one task may call this.
-    pub(crate) async fn shortened(&self) -> Vec<Arc<Partition>> {
-        self.has_shortened.notified().await;
-        std::mem::take(&mut *self.shortened.lock()).into_values().collect()
+    pub(crate) async fn take_trimmed_partitions(&self) -> Vec<Arc<Partition>> {
+        self.has_trimmed_partitions.notified().await;
+        std::mem::take(&mut *self.trimmed_partitions.lock()).into_values().collect()
     }
 
-    pub(crate) fn forget(&self, topic: TopicId) {
-        self.requested.lock().retain(|(id, _), _| *id != topic);
+    pub(crate) fn forget_topic(&self, topic: TopicId) {
+        self.requested_log_starts.lock().retain(|(id, _), _| *id != topic);
     }
 }
 
-fn key(partition: &Partition) -> (TopicId, i32) {
+fn partition_key(partition: &Partition) -> (TopicId, i32) {
     (partition.id().topic_id, partition.id().index)
 }
 
@@ -149,16 +176,16 @@ mod tests {
     fn each_reason_is_counted_under_its_own_label() {
         let drops = Drops::default();
         let reasons = [
-            (Reason::Retention, "retention"),
-            (Reason::DeleteRecords, "delete_records"),
-            (Reason::Compaction, "compaction"),
-            (Reason::TopicDeleted, "topic_deleted"),
-            (Reason::Recovery, "recovery"),
-            (Reason::DeliveryLimit, "delivery_limit"),
+            (DropReason::Retention, "retention"),
+            (DropReason::DeleteRecords, "delete_records"),
+            (DropReason::Compaction, "compaction"),
+            (DropReason::TopicDeleted, "topic_deleted"),
+            (DropReason::Recovery, "recovery"),
+            (DropReason::DeliveryLimit, "delivery_limit"),
         ];
 
         for (reason, label) in reasons {
-            drops.count(Reader::Group, reason, 2);
+            drops.add(Reader::Group, reason, 2);
             assert_eq!(counted(&drops, Reader::Group).last(), Some(&(label, 2)));
         }
         assert_eq!(counted(&drops, Reader::Queue), []);
@@ -167,8 +194,8 @@ mod tests {
     #[test]
     fn a_negative_count_takes_nothing_back() {
         let drops = Drops::default();
-        drops.count(Reader::Timer, Reason::TopicDeleted, 3);
-        drops.count(Reader::Timer, Reason::TopicDeleted, -1);
+        drops.add(Reader::Timer, DropReason::TopicDeleted, 3);
+        drops.add(Reader::Timer, DropReason::TopicDeleted, -1);
 
         assert_eq!(counted(&drops, Reader::Timer), [("topic_deleted", 3)]);
     }

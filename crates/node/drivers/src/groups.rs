@@ -21,6 +21,7 @@ use tokio::sync::mpsc;
 pub use replicas::topics::OFFSETS_TOPIC;
 
 use self::cluster::GroupCluster;
+use self::recovered::FetchScope;
 use crate::coordinator::{Coordinator, Machine, Step, Unavailable};
 
 /// All groups that this broker coordinates.
@@ -35,10 +36,11 @@ impl Groups {
     pub(crate) fn new(replicas: Arc<Replicas>) -> Groups {
         let node = &replicas.node;
         let env = node.env.clone();
-        let all = node.config();
-        let config = group_config(&all);
-        let commit_timeout = Duration::from_millis(all.offsets_commit_timeout_ms);
-        let cluster = GroupCluster::new(node.quorum.clone(), &all, node.group_settings.clone());
+        let broker_config = node.config();
+        let config = group_config(&broker_config);
+        let commit_timeout = Duration::from_millis(broker_config.offsets_commit_timeout_ms);
+        let cluster =
+            GroupCluster::new(node.quorum.clone(), &broker_config, node.group_settings.clone());
 
         // The machine has no tasks.
         let (tasks, _) = mpsc::unbounded_channel();
@@ -48,23 +50,26 @@ impl Groups {
         Groups { coordinator, replicas }
     }
 
-    /// Passes a request to the group's shard. Waits for the reply and for stable storage.
+    /// Passes a request to the group's coordinator on this broker, and returns the reply once its records are committed. Fetched offsets are first corrected if their partition has lost records in an unclean election.
     pub async fn request(&self, request: GroupRequest) -> GroupReply {
         let GroupRequest::FetchOffsets(fetch) = &request else {
             return self.request_in_transaction(request, None).await;
         };
 
         let group = fetch.group_id.clone();
-        let is_listed = fetch.topics.is_some();
+        let scope = match fetch.topics {
+            Some(_) => FetchScope::NamedPartitions,
+            None => FetchScope::AllOffsets,
+        };
         match self.request_in_transaction(request, None).await {
             GroupReply::FetchOffsets(Ok(topics)) => {
-                GroupReply::FetchOffsets(self.correct(&group, topics, is_listed).await)
+                GroupReply::FetchOffsets(self.rewind_truncated_offsets(&group, topics, scope).await)
             }
-            refused => refused,
+            error_reply => error_reply,
         }
     }
 
-    /// Like [`Groups::request`], with the `verification` that a transaction's first offset commit in this partition needs.
+    /// Passes a request to the group's coordinator on this broker, and returns the reply once its records are committed. A transaction's first offset commit needs `verification`, which proves that the group's partition belongs to the transaction.
     pub(crate) async fn request_in_transaction(
         &self,
         request: GroupRequest,
@@ -98,32 +103,34 @@ impl Groups {
         failure.map_or(Ok(groups), Err)
     }
 
-    /// The matching groups of the shards that can answer `within` a time, and the error of the first one that cannot.
+    /// Lists the matching groups of this broker, from all partitions of the offsets topic that respond within `timeout`. Also returns the error of the first one that does not.
     #[env::boxed]
     pub async fn list_available(
         &self,
         filter: &ListFilter,
-        within: Option<Duration>,
+        timeout: Option<Duration>,
     ) -> (Vec<ListedGroup>, Option<GroupError>) {
-        let ask = |shard: Arc<_>| async move {
-            let asking = self.coordinator.ask(&shard, GroupRequest::List(filter.clone()), None);
-            let late = GroupReply::List(Err(GroupError::CoordinatorNotAvailable));
-            match within {
-                Some(within) => env::clock::timeout(within, asking).await.unwrap_or(late),
-                None => asking.await,
+        let list_shard = |shard: Arc<_>| async move {
+            let listing = self.coordinator.ask(&shard, GroupRequest::List(filter.clone()), None);
+            let timeout_reply = GroupReply::List(Err(GroupError::CoordinatorNotAvailable));
+            match timeout {
+                Some(timeout) => {
+                    env::clock::timeout(timeout, listing).await.unwrap_or(timeout_reply)
+                }
+                None => listing.await,
             }
         };
-        let asking = Vec::from_iter(self.coordinator.shards().into_iter().map(ask));
-        let mut all = Vec::new();
-        let mut failure = None;
-        for reply in futures_util::future::join_all(asking).await {
+        let listings = Vec::from_iter(self.coordinator.shards().into_iter().map(list_shard));
+        let mut listed = Vec::new();
+        let mut first_error = None;
+        for reply in futures_util::future::join_all(listings).await {
             match reply {
-                GroupReply::List(Ok(groups)) => all.extend(groups),
-                GroupReply::List(Err(error)) => failure = failure.or(Some(error)),
+                GroupReply::List(Ok(groups)) => listed.extend(groups),
+                GroupReply::List(Err(error)) => first_error = first_error.or(Some(error)),
                 other => unreachable!("a list was answered with {other:?}"),
             }
         }
-        (all, failure)
+        (listed, first_error)
     }
 
     /// A group's partition of the offsets topic; `None` if the topic does not exist yet.
@@ -163,13 +170,21 @@ impl Machine for GroupShard {
     type Reply = GroupReply;
     type Task = Infallible;
 
+    /// Reports, for each requested partition, the offsets that consumer groups have not read (their claim): all from the committed offset on.
     fn report_claims(&self, report: &mut crate::claims::ClaimsReport) {
-        for (topic, number) in report.wanted() {
-            let Some(safety) = topic.partition(number).map(|it| &it.safety) else { continue };
-            for (first, committed_in) in self.unread(&topic.name, number) {
-                let lost_after = epoch_before_loss(safety, committed_in);
-                let unread = [first..records::Offset::MAX];
-                report.add((topic.id, number), crate::claims::Claimant::Groups, lost_after, unread);
+        for (topic, index) in report.wanted() {
+            let Some(safety) = topic.partition(index).map(|partition| &partition.safety) else {
+                continue;
+            };
+            for (committed, commit_epoch) in self.unread(&topic.name, index) {
+                let truncated_epoch = commit_epoch_if_truncated(safety, commit_epoch);
+                let unread = [committed..records::Offset::MAX];
+                report.add(
+                    (topic.id, index),
+                    crate::claims::Claimant::Groups,
+                    truncated_epoch,
+                    unread,
+                );
             }
         }
     }
@@ -198,23 +213,23 @@ impl Machine for GroupShard {
     fn take(
         &mut self,
         now: Duration,
-        wall: Timestamp,
+        wall_time: Timestamp,
         token: Token,
         request: GroupRequest,
     ) -> Step<GroupShard> {
-        self.handle(now, wall, token, request).into()
+        self.handle(now, wall_time, token, request).into()
     }
 
     fn deadline(&self) -> Option<Duration> {
         self.next_deadline()
     }
 
-    fn run_timers(&mut self, now: Duration, wall: Timestamp) -> Step<GroupShard> {
-        self.tick(now, wall).into()
+    fn run_timers(&mut self, now: Duration, wall_time: Timestamp) -> Step<GroupShard> {
+        self.tick(now, wall_time).into()
     }
 
-    fn end(&mut self, why: Unavailable) -> Vec<(Token, GroupReply)> {
-        self.close(error(why))
+    fn end(&mut self, cause: Unavailable) -> Vec<(Token, GroupReply)> {
+        self.close(to_group_error(cause))
     }
 
     fn transaction(request: &GroupRequest) -> Option<(ProducerId, ProducerEpoch)> {
@@ -228,12 +243,12 @@ impl Machine for GroupShard {
         request.may_write()
     }
 
-    fn refuse(request: &GroupRequest, why: Unavailable) -> GroupReply {
-        request.refuse(error(why))
+    fn refuse(request: &GroupRequest, cause: Unavailable) -> GroupReply {
+        request.refuse(to_group_error(cause))
     }
 
-    fn replace(reply: GroupReply, why: Unavailable) -> GroupReply {
-        reply.replaced_by(error(why))
+    fn replace(reply: GroupReply, cause: Unavailable) -> GroupReply {
+        reply.replaced_by(to_group_error(cause))
     }
 }
 
@@ -244,28 +259,28 @@ impl From<Effects> for Step<GroupShard> {
     }
 }
 
-fn error(why: Unavailable) -> GroupError {
-    match why {
+fn to_group_error(error: Unavailable) -> GroupError {
+    match error {
         Unavailable::NotCoordinator => GroupError::NotCoordinator,
         Unavailable::Loading => GroupError::CoordinatorLoadInProgress,
         Unavailable::NotAvailable => GroupError::CoordinatorNotAvailable,
     }
 }
 
-/// A setting in milliseconds.
-pub(crate) fn ms(ms: i32) -> Duration {
+/// Converts a setting in milliseconds. A negative one counts as zero.
+pub(crate) fn duration_from_ms(ms: i32) -> Duration {
     Duration::from_millis(ms.max(0).unsigned_abs().into())
 }
 
 /// Extracts the group coordinator's settings from the broker's. Offsets never expire while `log.retention.hold` is set.
 fn group_config(config: &BrokerConfig) -> GroupConfig {
-    let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+    let to_u32 = |to_u32: usize| u32::try_from(to_u32).unwrap_or(u32::MAX);
     GroupConfig {
-        session_timeout_min: ms(config.group_min_session_timeout_ms),
-        session_timeout_max: ms(config.group_max_session_timeout_ms),
-        initial_rebalance_delay: ms(config.group_initial_rebalance_delay_ms),
-        group_size_max: count(config.group_max_size),
-        metadata_bytes_max: count(config.offset_metadata_max_bytes),
+        session_timeout_min: duration_from_ms(config.group_min_session_timeout_ms),
+        session_timeout_max: duration_from_ms(config.group_max_session_timeout_ms),
+        initial_rebalance_delay: duration_from_ms(config.group_initial_rebalance_delay_ms),
+        group_size_max: to_u32(config.group_max_size),
+        metadata_bytes_max: to_u32(config.offset_metadata_max_bytes),
         // A restored group that lost its offsets would skip the restored records.
         offsets_retention: if config.remote.holds_retention {
             Duration::MAX
@@ -277,15 +292,15 @@ fn group_config(config: &BrokerConfig) -> GroupConfig {
     }
 }
 
-/// The leader epoch of a commit, if its partition has lost records since.
-fn epoch_before_loss(
+/// The leader epoch in which an offset was committed, if its partition has lost records since, so that the offset may be invalid. `safety` has the partition's history of unclean elections.
+fn commit_epoch_if_truncated(
     safety: &metadata::Safety,
-    committed_in: records::LeaderEpoch,
+    commit_epoch: records::LeaderEpoch,
 ) -> Option<records::LeaderEpoch> {
-    // Release 4a70d7a stored no epoch with a commit.
-    let epoch = match committed_in {
+    // An earlier release (4a70d7a) stored no epoch with a commit. Such a commit is older than the partition's first loss.
+    let epoch = match commit_epoch {
         records::LeaderEpoch::NONE => safety.undated_epoch()?,
-        noted => noted,
+        stored_epoch => stored_epoch,
     };
     (safety.last_loss() > epoch).then_some(epoch)
 }

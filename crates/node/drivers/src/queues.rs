@@ -1,5 +1,4 @@
-//! Queues: the state machines of `coordinators::queue`, driven at the leaders of partitions and over the
-//! partitions of `__share_group_state`.
+//! Queues: the state machines of `coordinators::queue`, driven at the leaders of partitions and over the partitions of `__share_group_state`. A queue is one group's view of one partition, which Kafka calls a share partition.
 //!
 //! A front end keeps a [`Consumer`] for each of its clients. A queue is opened when the first consumer asks for
 //! it, and closed when nobody needs it. One task for each group stores progress, runs timers and writes dead
@@ -7,37 +6,37 @@
 //!
 //! Lock order: an index of keys, the subscriptions, a consumer, the table of groups, a group's queues, one queue.
 
-mod census;
+mod amqp_queues;
+mod common;
 mod consumer;
 mod dead_letters;
 mod deleted;
 mod direct;
+mod dropped;
 mod fetch;
-mod forget;
 mod group;
-mod index;
-mod keys;
+mod invalidate;
+mod key_index;
+mod keyed_queues;
+mod leader_queue;
 mod leases;
-mod led;
+mod load;
 mod machine;
-mod missed;
 mod offsets;
-mod resume;
-mod routed;
 mod run;
 mod scan;
+mod stats;
 mod store;
 mod table;
-mod terms;
 
 // Front ends use the types of the state machine.
-pub use self::census::Census;
-pub(crate) use self::census::CountQueues;
+pub use self::amqp_queues::progress_names;
 pub use self::consumer::{Consumer, SettleError, TooManyQueues};
 pub use self::direct::DirectQueue;
 pub use self::fetch::{Acquired, Demand, Fetched};
 pub use self::leases::{ANSWER_BYTES, Disposal, Leased, Leases, Selector, Subscription};
-pub use self::routed::progress_names;
+pub use self::stats::Census;
+pub(crate) use self::stats::CountQueues;
 pub use self::table::Queues;
 pub use crate::drops::{Drops, Reader};
 pub use coordinators::queue::limits::{NAME_BYTES_MAX, OPEN_RECORDS_MAX};

@@ -1,6 +1,6 @@
-//! Collects the claims on the partitions that this node leads, and deletes what nobody needs.
+//! Collects the claims on the partitions that this node leads, and deletes what nobody needs. A claim is a set of offsets that a reader (a group, queue or MQTT session) has not finished.
 //!
-//! One task does that in rounds. A round asks every node once, for all partitions that are due.
+//! One task does that in reviews. A review asks every node once, for all partitions that are due.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,89 +19,91 @@ use replicas::{Replicas, TopicRef};
 use replication::Partition;
 use tokio::sync::Notify;
 
-use crate::claims::needs::{self, Bounds, Claims};
-use crate::claims::{Claimant, FindClaims, Key};
+use crate::claims::needs::{self, ClaimBounds, Claims};
+use crate::claims::{Claimant, FindClaims, PartitionKey};
 use crate::delay::Delays;
 use crate::queues::{Queues, progress_names};
 
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
-/// The least pause between two rounds, in which further partitions become due.
-const ROUND_PAUSE: Duration = Duration::from_millis(100);
+const CLAIMS_TIMEOUT: Duration = Duration::from_secs(5);
+/// The least pause between two reviews, in which further partitions become due.
+const REVIEW_PAUSE_MIN: Duration = Duration::from_millis(100);
 /// The pause for a partition that waits for something brief, such as a shard that loads.
-const SOON: Duration = Duration::from_secs(2);
+const SHORT_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The longest pause for a partition that waits for a reader or a replica. Those tell nobody when they have caught up.
-const LATER: Duration = Duration::from_secs(30);
+const LONG_RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// Shards of internal topics, each with its topic and its number.
-type Shards = BTreeSet<(String, i32)>;
+/// Shards of internal topics, each with its topic and its partition index.
+type ReportedShards = BTreeSet<(String, i32)>;
 
-/// What the readers of this node's partitions need. The locks are held for a look-up.
+/// Finds out which offsets the readers of this node's partitions still need, and deletes the others. The locks are held for a look-up.
 #[derive(Debug)]
+#[deprecated = "RN:pub:5802896:Register:ClaimCollector"]
 pub struct Register {
     replicas: Arc<Replicas>,
     delays: Arc<Delays>,
     queues: Arc<Queues>,
-    /// The partitions that wait for a round, each with the time from which it is due.
-    due: Mutex<BTreeMap<Key, Deadline>>,
-    has_due: Notify,
-    known: Mutex<BTreeMap<Key, Known>>,
+    /// The partitions that wait for a review, each with the time from which it is due.
+    scheduled_reviews: Mutex<BTreeMap<PartitionKey, Deadline>>,
+    review_scheduled: Notify,
+    last_reviews: Mutex<BTreeMap<PartitionKey, LastReview>>,
 }
 
-/// The result of a partition's last round.
+/// The result of a partition's last review.
 #[derive(Clone, Copy, Debug)]
-struct Known {
-    readers: Readers,
+struct LastReview {
+    policy: ClaimPolicy,
     /// No reader needed an offset below this one.
     first_needed: Offset,
     /// All offsets from this one on were needed.
-    tail: Offset,
-    /// The pause before the next round, if something still holds records back.
-    pause: Duration,
+    needed_tail_start: Offset,
+    /// The pause before the next review, if something still holds records back.
+    retry_delay: Duration,
 }
 
-/// What decides whose claims count in a partition. An answer holds only while this stays the same.
+/// What decides whose claims count in a partition. The result of a review holds only while this stays the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Readers {
+struct ClaimPolicy {
     epoch: LeaderEpoch,
     /// The id of its AMQP queue, unless that is a stream.
-    queue: Option<u64>,
+    amqp_queue_id: Option<u64>,
     /// Whether the topic was made for that queue, and keeps only what is needed.
-    is_transient: bool,
+    is_queue_storage: bool,
     has_mqtt: bool,
-    /// Whether a person has given the topic a retention. That deletes whatever readers need.
-    has_own_retention: bool,
-    /// MQTT cannot store its progress on a full disk, and only retention makes room there. So its claims then hold as those of groups do.
+    /// Whether an operator has given the topic a retention. That deletes whatever readers need.
+    has_explicit_retention: bool,
+    /// MQTT cannot store its progress on a full disk, and only retention frees space there. So its claims then hold as those of groups do.
     is_disk_full: bool,
 }
 
-impl Readers {
-    fn have_claims(self) -> bool {
-        self.include_mqtt() || (self.queue.is_some() && !self.has_own_retention)
+impl ClaimPolicy {
+    fn honors_claims(self) -> bool {
+        self.honors_mqtt_claims() || (self.amqp_queue_id.is_some() && !self.has_explicit_retention)
     }
 
-    fn include_mqtt(self) -> bool {
-        self.has_mqtt && (self.is_transient || !self.is_disk_full)
+    fn honors_mqtt_claims(self) -> bool {
+        self.has_mqtt && (self.is_queue_storage || !self.is_disk_full)
     }
 }
 
-/// A partition in a round.
-struct Candidate {
+/// A partition in a review.
+struct ReviewedPartition {
     partition: Arc<Partition>,
-    readers: Readers,
+    policy: ClaimPolicy,
     /// The high watermark before the claims were collected. A reader that has begun since needs nothing below it.
-    end: Offset,
+    high_watermark: Offset,
 }
 
-/// What a round has found for a partition, after it has moved the log start.
-struct Plan {
+/// What a review has found for a partition, after it has moved the log start.
+struct TrimOutcome {
     needed: OffsetSet,
     /// The sealed segments below this offset have records that nobody needs.
-    sparse_end: Option<Offset>,
+    gaps_end: Option<Offset>,
     /// Whether readers hold records back that could go otherwise.
     is_held_back: bool,
 }
 
 impl Register {
+    /// Creates a collector of claims (the offsets that readers still need) that has reviewed no partition yet.
     pub(crate) fn new(
         replicas: Arc<Replicas>,
         delays: Arc<Delays>,
@@ -111,311 +113,400 @@ impl Register {
             replicas,
             delays,
             queues,
-            due: Mutex::default(),
-            has_due: Notify::new(),
-            known: Mutex::default(),
+            scheduled_reviews: Mutex::default(),
+            review_scheduled: Notify::new(),
+            last_reviews: Mutex::default(),
         }
     }
 
     /// Deletes in the background what the readers of a partition have finished.
+    #[deprecated = "RN:pub:3658399:review:schedule_review"]
     pub fn review(&self, partition: &Partition) {
-        self.review_after(key(partition), Duration::ZERO);
+        self.schedule_review_after(partition_key(partition), Duration::ZERO);
     }
 
-    fn review_after(&self, partition: Key, pause: Duration) {
-        let at = Deadline::after(pause);
-        self.due.lock().entry(partition).and_modify(|due| *due = at.min(*due)).or_insert(at);
-        self.has_due.notify_one();
+    fn schedule_review_after(&self, partition: PartitionKey, delay: Duration) {
+        let deadline = Deadline::after(delay);
+        self.scheduled_reviews
+            .lock()
+            .entry(partition)
+            .and_modify(|due| *due = deadline.min(*due))
+            .or_insert(deadline);
+        self.review_scheduled.notify_one();
     }
 
-    /// The offset below which retention may delete now. If that holds retention back, a round follows.
+    /// The offset below which retention may delete now: no delayed record waits there, and at the last review no AMQP queue or MQTT session needed it.
+    ///
+    /// If that holds retention back, schedules a review, which asks the readers for their progress again.
     pub(crate) fn retention_limit(
         &self,
         partition: &Partition,
         log: &Log,
     ) -> Result<Offset, LogError> {
-        let readers = self.readers_of(partition);
-        let known = self.known_of(partition, readers);
-        let mut limit = self.delays.floor(partition, log);
-        if readers.have_claims() {
-            let first_needed = known.map_or(Offset::ZERO, |known| known.first_needed);
+        let policy = self.claim_policy_of(partition);
+        let last_review = self.last_review(partition, policy);
+        let mut limit = self.delays.first_undelivered_offset(partition, log);
+        if policy.honors_claims() {
+            let first_needed =
+                last_review.map_or(Offset::ZERO, |last_review| last_review.first_needed);
             limit = limit.min(first_needed.max(partition.start_beside(log.log_start())));
         }
 
         let (expired_end, _) = log.expired(partition.high_watermark())?;
-        // The retention in the bucket obeys this limit too.
+        // The retention in tiered storage obeys this limit too.
         let is_tiered = log.config().tiering.is_some();
-        let is_new = readers.is_transient && known.is_none() && log.log_start() < log.log_end();
-        if is_new || expired_end > limit || (is_tiered && log.active_segment() > limit) {
+        // The topic of an AMQP queue has no retention of its own, so only a review deletes from it.
+        let needs_first_review =
+            policy.is_queue_storage && last_review.is_none() && log.log_start() < log.log_end();
+        if needs_first_review || expired_end > limit || (is_tiered && log.active_segment() > limit)
+        {
             self.review(partition);
         }
-        if readers.queue.is_some() && expired_end.min(limit) > log.log_start() {
-            self.delays.drops.note_shortened(self.led(key(partition)));
+        if policy.amqp_queue_id.is_some() && expired_end.min(limit) > log.log_start() {
+            // Retention is about to delete, so the AMQP queue has to count what it loses.
+            self.delays.drops.record_trim(self.leader_partition(partition_key(partition)));
         }
         Ok(limit)
     }
 
-    /// For each partition of a topic, the first offset that a reader other than its AMQP queue needs. `None` while a shard does not answer.
+    /// For each partition of a topic, the first offset that a reader other than its AMQP queue still needs, such as a consumer group. Leaves out partitions that no such reader needs.
+    ///
+    /// Returns `None` unless all group and share coordinators have responded.
     pub async fn first_needed_by_others(&self, topic: &TopicImage) -> Option<Vec<(i32, Offset)>> {
-        let wanted = (0..).zip(&topic.partitions).map(|(number, _)| (topic.id, number));
-        let (claims, shards) = self.collect(wanted.collect()).await;
-        let bounds = Bounds {
+        let partitions = (0..).zip(&topic.partitions).map(|(index, _)| (topic.id, index));
+        let (claims, reported_shards) = self.collect_claims(partitions.collect()).await;
+        // No AMQP queue counts, and the claims of all others count in full.
+        let bounds = ClaimBounds {
             queue_levels: Vec::new(),
             groups_from: Offset::ZERO,
             sessions_from: Offset::ZERO,
             scan_from: Offset::ZERO,
         };
-        let first_needed = claims.into_iter().filter_map(|((_, number), claims)| {
-            Some((number, needs::needed(&claims, &bounds).first()?.start))
+        let first_needed = claims.into_iter().filter_map(|((_, index), claims)| {
+            Some((index, needs::needed_offsets(&claims, &bounds).first()?.start))
         });
-        let is_complete =
-            [OFFSETS_TOPIC, SHARE_STATE_TOPIC].iter().all(|topic| self.covers(&shards, topic));
+        let is_complete = [OFFSETS_TOPIC, SHARE_STATE_TOPIC]
+            .iter()
+            .all(|topic| self.has_all_shards(&reported_shards, topic));
         is_complete.then(|| first_needed.collect())
     }
 
-    /// Whether these shards are all that an internal topic has.
-    fn covers(&self, shards: &Shards, topic: &str) -> bool {
+    /// Whether `shards` includes every partition of an internal topic.
+    fn has_all_shards(&self, shards: &ReportedShards, topic: &str) -> bool {
         let image = self.replicas.node.image();
         let count = image.topic(topic).map_or(0, |topic| topic.partitions.len());
-        (0..).take(count).all(|number| shards.contains(&(topic.to_owned(), number)))
+        (0..).take(count).all(|index| shards.contains(&(topic.to_owned(), index)))
     }
 
-    pub(crate) fn forget(&self, topic: TopicId) {
-        self.known.lock().retain(|(id, _), _| *id != topic);
+    pub(crate) fn forget_topic(&self, topic: TopicId) {
+        self.last_reviews.lock().retain(|(id, _), _| *id != topic);
     }
 
-    /// Runs the rounds until the task is aborted. It has no timer while no partition is due.
+    /// Reviews the partitions that are due, in batches, until the task is aborted. A review deletes the records that no reader needs any more. It has no timer while nothing is scheduled.
     pub(crate) async fn run(self: Arc<Register>) {
         loop {
-            let next = self.due.lock().values().min().copied();
-            match next {
-                Some(next) => drop(timeout_at(next, self.has_due.notified()).await),
-                None => self.has_due.notified().await,
+            let next_due = self.scheduled_reviews.lock().values().min().copied();
+            match next_due {
+                Some(next_due) => {
+                    _ = timeout_at(next_due, self.review_scheduled.notified()).await;
+                }
+                None => self.review_scheduled.notified().await,
             }
 
-            let due = Vec::from_iter(self.due.lock().extract_if(.., |_, at| at.has_passed()));
-            let candidates = due.into_iter().filter_map(|(partition, _)| self.candidate(partition));
-            let began = Deadline::after(Duration::ZERO);
-            self.round(candidates.collect()).await;
-            // A round reads the progress of all readers, so rounds take a part of the time at most.
-            sleep((4 * began.elapsed()).clamp(ROUND_PAUSE, SOON)).await;
+            let due = Vec::from_iter(
+                self.scheduled_reviews.lock().extract_if(.., |_, deadline| deadline.has_passed()),
+            );
+            let candidates =
+                due.into_iter().filter_map(|(partition, _)| self.prepare_review(partition));
+            let started = Deadline::after(Duration::ZERO);
+            self.review_partitions(candidates.collect()).await;
+            // A review reads the progress of all readers. So the pause grows with its duration, which limits its share of the time.
+            sleep((4 * started.elapsed()).clamp(REVIEW_PAUSE_MIN, SHORT_RETRY_DELAY)).await;
         }
     }
 
-    async fn round(self: &Arc<Register>, candidates: Vec<Candidate>) {
-        let claimed = candidates.iter().filter(|it| it.readers.have_claims());
-        let (mut claims, shards) =
-            self.collect(claimed.map(|it| key(&it.partition)).collect()).await;
-        let has_groups = self.covers(&shards, OFFSETS_TOPIC);
-        let has_queues = self.covers(&shards, SHARE_STATE_TOPIC);
-        let has_sessions = self.covers(&shards, SESSIONS_TOPIC);
+    /// Reviews some partitions: asks all nodes which offsets their readers still need (their claims), and deletes the rest. Schedules another review for a partition whose records are held back, or if a coordinator that matters to it has not responded.
+    async fn review_partitions(self: &Arc<Register>, candidates: Vec<ReviewedPartition>) {
+        let with_claims = candidates.iter().filter(|candidate| candidate.policy.honors_claims());
+        let (mut claims, reported_shards) = self
+            .collect_claims(
+                with_claims.map(|candidate| partition_key(&candidate.partition)).collect(),
+            )
+            .await;
+        let has_all_groups = self.has_all_shards(&reported_shards, OFFSETS_TOPIC);
+        let has_all_queues = self.has_all_shards(&reported_shards, SHARE_STATE_TOPIC);
+        let has_all_sessions = self.has_all_shards(&reported_shards, SESSIONS_TOPIC);
 
-        let freeing = candidates.into_iter().map(|candidate| {
-            let readers = candidate.readers;
-            let is_complete = !readers.have_claims()
-                || ((has_groups || !readers.is_transient)
-                    && (has_queues || readers.has_own_retention)
-                    && (has_sessions || !readers.include_mqtt()));
-            let claims = claims.remove(&key(&candidate.partition)).unwrap_or_default();
+        let deletions = candidates.into_iter().map(|candidate| {
+            let policy = candidate.policy;
+            // Consumer groups hold back only the topic of an AMQP queue, and stored queues only a topic without an explicit retention.
+            let is_complete = !policy.honors_claims()
+                || ((has_all_groups || !policy.is_queue_storage)
+                    && (has_all_queues || policy.has_explicit_retention)
+                    && (has_all_sessions || !policy.honors_mqtt_claims()));
+            let claims = claims.remove(&partition_key(&candidate.partition)).unwrap_or_default();
             async move {
-                let partition = key(&candidate.partition);
-                let pause =
-                    if is_complete { self.free(candidate, claims).await } else { Some(SOON) };
-                if let Some(pause) = pause {
-                    self.review_after(partition, pause);
+                let partition = partition_key(&candidate.partition);
+                let retry_delay = if is_complete {
+                    self.delete_unneeded(candidate, claims).await
+                } else {
+                    Some(SHORT_RETRY_DELAY)
+                };
+                if let Some(retry_delay) = retry_delay {
+                    self.schedule_review_after(partition, retry_delay);
                 }
             }
         });
-        join_all(Vec::from_iter(freeing)).await;
+        join_all(Vec::from_iter(deletions)).await;
     }
 
-    /// Asks all live nodes for their claims. Also returns the shards that have answered.
-    async fn collect(&self, wanted: BTreeSet<Key>) -> (BTreeMap<Key, Claims>, Shards) {
+    /// Asks all live nodes for the claims on `partitions`: the offsets that each reader has not finished. Also returns the coordinator shards that the responses cover, since a missing one may have further claims.
+    async fn collect_claims(
+        &self,
+        partitions: BTreeSet<PartitionKey>,
+    ) -> (BTreeMap<PartitionKey, Claims>, ReportedShards) {
         let node = &self.replicas.node;
         let image = node.image();
-        let asked = image.brokers().filter(|broker| !broker.fenced && !wanted.is_empty());
-        let asked = Vec::from_iter(asked.map(|broker| broker.id));
+        let nodes = image.brokers().filter(|broker| !broker.fenced && !partitions.is_empty());
+        let nodes = Vec::from_iter(nodes.map(|broker| broker.id));
         let config = node.config();
-        let mapped = config.mqtt.rules().filter_map(|rule| Some(image.topic(&rule.topic)?.id));
-        let request = FindClaims { wanted, mapped: mapped.collect() };
-        let asking =
-            asked.into_iter().map(|other| node.link().call(other, &request, ANSWER_WITHIN));
+        let mqtt_topics =
+            config.mqtt.rules().filter_map(|mapping| Some(image.topic(&mapping.topic)?.id));
+        let request = FindClaims { partitions, mqtt_topics: mqtt_topics.collect() };
+        let calls =
+            nodes.into_iter().map(|other| node.link().call(other, &request, CLAIMS_TIMEOUT));
 
-        let mut all = BTreeMap::<Key, Claims>::new();
+        let mut claims = BTreeMap::<PartitionKey, Claims>::new();
         let mut shards = BTreeSet::new();
-        for answer in join_all(Vec::from_iter(asking)).await.into_iter().flatten() {
-            shards.extend(answer.shards);
-            for (partition, claimant, ranges) in answer.claims {
+        for response in join_all(Vec::from_iter(calls)).await.into_iter().flatten() {
+            shards.extend(response.shards);
+            for (partition, claimant, ranges) in response.claims {
                 let ranges = ranges.into_iter().filter(|(start, end)| start < end);
-                let claimed = all.entry(partition).or_default().entry(claimant).or_default();
+                let claimed = claims.entry(partition).or_default().entry(claimant).or_default();
                 claimed.extend(ranges.map(|(start, end)| Offset(start)..Offset(end)));
             }
         }
-        (all, shards)
+        (claims, shards)
     }
 
-    /// Deletes what nobody needs of a partition. Returns when to try again, if something holds records back.
-    async fn free(self: &Arc<Register>, candidate: Candidate, claims: Claims) -> Option<Duration> {
+    /// Deletes the records of a partition that no reader needs according to `claims`. Moves the log start, and has all replicas rewrite the sealed segments after it that have unneeded records.
+    ///
+    /// Returns when to review the partition again, if something holds records back.
+    async fn delete_unneeded(
+        self: &Arc<Register>,
+        candidate: ReviewedPartition,
+        claims: Claims,
+    ) -> Option<Duration> {
         let partition = candidate.partition.clone();
-        let readers = candidate.readers;
-        let before = self.known_of(&partition, readers);
+        let policy = candidate.policy;
+        let previous_review = self.last_review(&partition, policy);
         if self.replicas.holds_trims() {
-            return Some(SOON);
+            // A backup is being finished.
+            return Some(SHORT_RETRY_DELAY);
         }
 
-        let register = self.clone();
-        let planning = self.replicas.cold_reads.run(move || register.trim(&candidate, claims));
-        let Ok(Ok(Plan { needed, sparse_end, is_held_back })) = planning.await else {
-            return Some(if before.is_some() { LATER } else { SOON });
+        let collector = self.clone();
+        let trimming =
+            self.replicas.cold_reads.run(move || collector.trim_log_start(&candidate, claims));
+        let Ok(Ok(TrimOutcome { needed, gaps_end, is_held_back })) = trimming.await else {
+            return Some(if previous_review.is_some() {
+                LONG_RETRY_DELAY
+            } else {
+                SHORT_RETRY_DELAY
+            });
         };
 
         let mut is_done = !is_held_back;
-        if let Some(sparse_end) = sparse_end {
-            // Records that consumers are working on are no reason to rewrite a segment, so a gap has to outlast a round.
-            let limit = sparse_end.min(before.map_or(Offset::ZERO, |known| known.tail));
+        if let Some(gaps_end) = gaps_end {
+            // Records that consumers are working on are no reason to rewrite a segment, so a gap has to outlast a review.
+            let limit = gaps_end.min(
+                previous_review
+                    .map_or(Offset::ZERO, |previous_review| previous_review.needed_tail_start),
+            );
             let is_allowed = self.replicas.node.may_apply_retention(&partition);
             is_done &= is_allowed
-                && self.replicas.free_everywhere(&partition, readers.epoch, &needed, limit).await;
-            if limit < sparse_end {
-                return Some(SOON);
+                && self.replicas.free_everywhere(&partition, policy.epoch, &needed, limit).await;
+            if limit < gaps_end {
+                return Some(SHORT_RETRY_DELAY);
             }
         }
 
-        let mut known = self.known.lock();
-        let known = known.get_mut(&key(&partition))?;
-        let has_moved = before.is_none_or(|before| before.tail != known.tail);
-        known.pause = if has_moved { SOON } else { (2 * known.pause).min(LATER) };
-        // A topic with a retention gets its next round from that.
-        (!is_done && (readers.is_transient || known.pause < LATER)).then_some(known.pause)
+        let mut last_reviews = self.last_reviews.lock();
+        let review = last_reviews.get_mut(&partition_key(&partition))?;
+        // Backs off while the readers make no progress.
+        let has_progress = previous_review.is_none_or(|previous_review| {
+            previous_review.needed_tail_start != review.needed_tail_start
+        });
+        review.retry_delay = if has_progress {
+            SHORT_RETRY_DELAY
+        } else {
+            (2 * review.retry_delay).min(LONG_RETRY_DELAY)
+        };
+        // A topic with a retention gets its next review from that, so its retries end at the longest delay.
+        (!is_done && (policy.is_queue_storage || review.retry_delay < LONG_RETRY_DELAY))
+            .then_some(review.retry_delay)
     }
 
-    /// Works out which offsets stay, and moves the log start up to the first of them. Waits for the disk.
-    fn trim(&self, candidate: &Candidate, mut claims: Claims) -> Result<Plan, OffsetRefusal> {
-        let Candidate { partition, readers, end } = candidate;
+    /// Works out which offsets of a partition stay: those that readers have not finished (`claims`), those that delayed delivery needs, and those that have not expired. Moves the log start up to the first of them, and remembers the result. Blocks on the disk.
+    fn trim_log_start(
+        &self,
+        candidate: &ReviewedPartition,
+        mut claims: Claims,
+    ) -> Result<TrimOutcome, OffsetRefusal> {
+        let ReviewedPartition { partition, policy, high_watermark } = candidate;
         let log = partition.log()?;
-        let queue = self.queue_of(partition).filter(|_| !readers.has_own_retention);
-        let bounds = self.bounds(candidate, queue.as_deref(), &log)?;
+        let queue = self.amqp_queue_of(partition).filter(|_| !policy.has_explicit_retention);
+        let bounds = self.claim_bounds(candidate, queue.as_deref(), &log)?;
 
-        // An open queue is ahead of its stored progress, which a full disk cannot take.
-        for level in &bounds.queue_levels {
-            if let Some(unfinished) = self.queues.unfinished_offsets(level, partition) {
-                claims.insert(Claimant::Queue(level.clone()), unfinished);
+        // An open queue is ahead of its stored progress, which cannot be written on a full disk.
+        for level_name in &bounds.queue_levels {
+            if let Some(unfinished) = self.queues.unfinished_offsets(level_name, partition) {
+                claims.insert(Claimant::Queue(level_name.clone()), unfinished);
             }
         }
-        let claimed = needs::needed(&claims, &bounds);
-        let first_needed = first_of(&claimed).min(*end);
+        let claimed = needs::needed_offsets(&claims, &bounds);
+        let first_needed = first_offset_of(&claimed).min(*high_watermark);
 
-        let horizon = if readers.is_transient { *end } else { expired_end(partition, &log, *end)? };
-        let unexpired = needs::from(horizon);
-        let mut needed = &(&claimed | &unexpired) | &self.delays.claims(partition, &log, horizon);
+        // The topic of an AMQP queue keeps only what is needed, so all its records count as expired.
+        let expired_below = if policy.is_queue_storage {
+            *high_watermark
+        } else {
+            expired_end(partition, &log, *high_watermark)?
+        };
+        let unexpired = needs::all_offsets_from(expired_below);
+        let mut needed =
+            &(&claimed | &unexpired) | &self.delays.claimed_offsets(partition, &log, expired_below);
         tracing::debug!(partition = ?partition.id(), ?claimed, ?needed, "worked out what stays");
-        let start = first_of(&needed);
-        let tail = needed.last().map_or(horizon, |range| range.start);
+        let start = first_offset_of(&needed);
+        let tail_start = needed.last().map_or(expired_below, |range| range.start);
 
-        // Only the AMQP queue tells this register of its progress.
+        // The AMQP queue asks for a review when it progresses, and other readers do not. So only those make the partition count as held back.
         claims.retain(|claimant, _| matches!(claimant, Claimant::Queue(name) if bounds.queue_levels.contains(name)));
-        let is_held_back = needed != &needs::needed(&claims, &bounds) | &unexpired;
+        let needed_by_amqp_queue = &needs::needed_offsets(&claims, &bounds) | &unexpired;
+        let is_held_back = needed != needed_by_amqp_queue;
 
         // In a later epoch, the offsets may be those of other records.
-        if self.readers_of(partition) != *readers || !partition.is_leader() {
+        if self.claim_policy_of(partition) != *policy || !partition.is_leader() {
             return Err(LogError::Closed.into());
         }
-        let pause = self.known_of(partition, *readers).map_or(SOON, |known| known.pause);
-        let known = Known { readers: *readers, first_needed, tail, pause };
-        self.known.lock().insert(key(partition), known);
+        let retry_delay = self
+            .last_review(partition, *policy)
+            .map_or(SHORT_RETRY_DELAY, |review| review.retry_delay);
+        let review = LastReview {
+            policy: *policy,
+            first_needed,
+            needed_tail_start: tail_start,
+            retry_delay,
+        };
+        self.last_reviews.lock().insert(partition_key(partition), review);
 
-        if readers.is_transient {
-            delete_records(&self.replicas.node, partition, true, Some(start), |_| Ok(()))?;
+        if policy.is_queue_storage {
+            let is_deletable = true;
+            delete_records(&self.replicas.node, partition, is_deletable, Some(start), |_| Ok(()))?;
         } else if start > log.log_start() {
             self.replicas.apply_retention(partition, &log, || Ok(start))?;
         }
-        // Readers of the bucket's part get it from the disk while that has it, so it has to stay whole there.
+        // Consumers read the uploaded part of the log from the disk while that has it, so it has to stay complete there.
         if let Some(remote) = partition.remote().filter(|remote| remote.end > 0) {
             needed.insert(Offset::ZERO..Offset(remote.end));
         }
 
-        let sealed = log.log_start()..tail.min(log.active_segment());
-        let has_gaps = start < tail && !sealed.is_empty() && needed.gaps(&sealed).next().is_some();
-        Ok(Plan { needed, sparse_end: has_gaps.then_some(sealed.end), is_held_back })
+        let sealed = log.log_start()..tail_start.min(log.active_segment());
+        let has_gaps =
+            start < tail_start && !sealed.is_empty() && needed.gaps(&sealed).next().is_some();
+        Ok(TrimOutcome { needed, gaps_end: has_gaps.then_some(sealed.end), is_held_back })
     }
 
-    /// How far the claims hold that yield to time.
-    fn bounds(
+    /// Computes how far back the claims (unfinished offsets) of each kind of reader protect a partition from deletion. Those of groups end with the broker's default retention, and those of MQTT sessions with their maximum queueing time. `queue` is the partition's AMQP queue.
+    fn claim_bounds(
         &self,
-        candidate: &Candidate,
+        candidate: &ReviewedPartition,
         queue: Option<&Queue>,
         log: &Log,
-    ) -> Result<Bounds, LogError> {
-        let Candidate { partition, readers, end } = candidate;
+    ) -> Result<ClaimBounds, LogError> {
+        let ReviewedPartition { partition, policy, high_watermark } = candidate;
         let config = self.replicas.node.config();
-        let younger_than = |age_ms: Option<u64>| {
+        let first_younger_than = |age_ms: Option<u64>| {
             let Some(age_ms) = age_ms else { return Ok(Offset::ZERO) };
-            let oldest = Timestamp(partition.now().0.saturating_sub_unsigned(age_ms).max(0));
-            let is_all_young = partition.remote().is_some_and(|it| it.max_timestamp >= oldest.0);
-            let first = log.offset_for_time(oldest, *end)?.map_or(*end, |found| found.offset);
-            Ok::<_, LogError>(if is_all_young { Offset::ZERO } else { first })
+            let cutoff = Timestamp(partition.now().0.saturating_sub_unsigned(age_ms).max(0));
+            // Tiered storage has records that are young enough, so nothing is given up.
+            let has_young_uploads =
+                partition.remote().is_some_and(|remote| remote.max_timestamp >= cutoff.0);
+            let first = log
+                .offset_for_time(cutoff, *high_watermark)?
+                .map_or(*high_watermark, |record| record.offset);
+            Ok::<_, LogError>(if has_young_uploads { Offset::ZERO } else { first })
         };
 
-        let mut bounds = Bounds {
+        let mut bounds = ClaimBounds {
             queue_levels: queue.into_iter().flat_map(progress_names).collect(),
             groups_from: Offset::MAX,
             sessions_from: Offset::MAX,
             scan_from: Offset::ZERO,
         };
-        // On any other topic, the retention itself is what groups get.
-        if readers.is_transient {
+        // On any other topic than that of an AMQP queue, the retention itself is what groups get.
+        if policy.is_queue_storage {
             let defaults = &config.topic_defaults.log;
-            let by_size = defaults.retention_bytes.map_or(Offset::ZERO, |it| log.start_of_last(it));
-            bounds.groups_from = younger_than(defaults.retention_ms)?.max(by_size);
+            let by_size =
+                defaults.retention_bytes.map_or(Offset::ZERO, |bytes| log.start_of_last(bytes));
+            bounds.groups_from = first_younger_than(defaults.retention_ms)?.max(by_size);
         }
-        if readers.is_disk_full {
+        // MQTT cannot store its progress on a full disk, so it gets no more than groups.
+        if policy.is_disk_full {
             bounds.sessions_from = bounds.groups_from;
             bounds.scan_from = bounds.groups_from;
-        } else if readers.has_mqtt && !readers.has_own_retention {
-            bounds.sessions_from = younger_than(Some(config.mqtt.queued_ms_max))?;
+        } else if policy.has_mqtt && !policy.has_explicit_retention {
+            bounds.sessions_from = first_younger_than(Some(config.mqtt.queued_ms_max))?;
         }
         Ok(bounds)
     }
 
-    fn candidate(&self, partition: Key) -> Option<Candidate> {
-        let partition = self.led(partition)?;
-        let readers = self.readers_of(&partition);
-        Some(Candidate { end: partition.high_watermark(), readers, partition })
+    fn prepare_review(&self, partition: PartitionKey) -> Option<ReviewedPartition> {
+        let partition = self.leader_partition(partition)?;
+        let policy = self.claim_policy_of(&partition);
+        Some(ReviewedPartition { high_watermark: partition.high_watermark(), policy, partition })
     }
 
-    fn led(&self, (topic, number): Key) -> Option<Arc<Partition>> {
-        let partition = self.replicas.topic(TopicRef::Id(topic)).ok()?.partition(number).ok()?;
+    fn leader_partition(&self, (topic, index): PartitionKey) -> Option<Arc<Partition>> {
+        let partition = self.replicas.topic(TopicRef::Id(topic)).ok()?.partition(index).ok()?;
         partition.is_leader().then_some(partition)
     }
 
-    fn known_of(&self, partition: &Partition, readers: Readers) -> Option<Known> {
-        self.known.lock().get(&key(partition)).copied().filter(|known| known.readers == readers)
+    /// The result of a partition's last review, unless its policy has changed since.
+    fn last_review(&self, partition: &Partition, policy: ClaimPolicy) -> Option<LastReview> {
+        self.last_reviews
+            .lock()
+            .get(&partition_key(partition))
+            .copied()
+            .filter(|review| review.policy == policy)
     }
 
-    fn queue_of(&self, partition: &Partition) -> Option<Arc<Queue>> {
+    /// The AMQP queue on a partition's topic, unless it is a stream queue, which stores no progress.
+    fn amqp_queue_of(&self, partition: &Partition) -> Option<Arc<Queue>> {
         let image = self.replicas.node.image();
         image
             .topology()
             .queue_of(partition.id().topic_id)
-            .filter(|it| !it.rules.is_stream())
+            .filter(|queue| !queue.rules.is_stream())
             .cloned()
     }
 
-    fn readers_of(&self, partition: &Partition) -> Readers {
+    /// Collects what decides whose unfinished records hold retention back in a partition: its AMQP queue, whether MQTT stores messages in its topic, its retention settings, and whether the disk is full.
+    fn claim_policy_of(&self, partition: &Partition) -> ClaimPolicy {
         let node = &self.replicas.node;
         let image = node.image();
         let topic = &partition.id().topic;
-        let queue = self.queue_of(partition);
+        let queue = self.amqp_queue_of(partition);
         let config = partition.config();
         let has_retention = config.retention_ms.or(config.retention_bytes).is_some();
 
-        Readers {
+        ClaimPolicy {
             epoch: partition.leader_epoch(),
-            queue: queue.as_ref().map(|queue| queue.id),
-            is_transient: queue.is_some_and(|queue| queue.owns_topic) && !has_retention,
+            amqp_queue_id: queue.as_ref().map(|queue| queue.id),
+            is_queue_storage: queue.is_some_and(|queue| queue.owns_topic) && !has_retention,
             has_mqtt: image.topic(SESSIONS_TOPIC).is_some()
-                && node.config().mqtt.rules().any(|rule| rule.topic == *topic),
-            has_own_retention: has_retention && has_own_retention(&image, topic),
+                && node.config().mqtt.rules().any(|mapping| mapping.topic == *topic),
+            has_explicit_retention: has_retention && has_retention_override(&image, topic),
             is_disk_full: partition.storage().dir.is_full(),
         }
     }
@@ -424,23 +515,23 @@ impl Register {
 /// The offset up to which retention would delete if nobody needed anything.
 fn expired_end(partition: &Partition, log: &Log, limit: Offset) -> Result<Offset, LogError> {
     let newest_uploaded =
-        partition.remote().map_or(Timestamp::NONE, |it| Timestamp(it.max_timestamp));
+        partition.remote().map_or(Timestamp::NONE, |remote| Timestamp(remote.max_timestamp));
     log.expired_in_all_tiers(limit, newest_uploaded)
 }
 
-/// Whether the topic has its own setting for retention by time or size.
-fn has_own_retention(image: &Image, topic: &str) -> bool {
+/// Whether the topic overrides `retention.ms` or `retention.bytes` with a limit.
+fn has_retention_override(image: &Image, topic: &str) -> bool {
     image.config(&ConfigResource::Topic(topic.to_owned())).is_some_and(|overrides| {
         let limits =
             ["retention.ms", "retention.bytes"].into_iter().filter_map(|key| overrides.get(key));
-        limits.filter_map(|it| it.trim().parse::<i64>().ok()).any(|limit| limit >= 0)
+        limits.filter_map(|value| value.trim().parse::<i64>().ok()).any(|limit| limit >= 0)
     })
 }
 
-fn first_of(offsets: &OffsetSet) -> Offset {
+fn first_offset_of(offsets: &OffsetSet) -> Offset {
     offsets.first().map_or(Offset::MAX, |range| range.start)
 }
 
-fn key(partition: &Partition) -> Key {
+fn partition_key(partition: &Partition) -> PartitionKey {
     (partition.id().topic_id, partition.id().index)
 }

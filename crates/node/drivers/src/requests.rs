@@ -11,39 +11,39 @@ use records::delivery::{QueueState, StateOperation, StateOutcome};
 use records::{Offset, ProducerId};
 use serde::{Deserialize, Serialize};
 
-/// How long another node may take to answer. A node that takes longer is about to lose its partitions.
-pub(crate) const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+/// How long another node may take to respond. A node that takes longer is about to lose its partitions.
+pub(crate) const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long a node may take if it waits for the replicas of a partition before it answers.
-pub(crate) const REPLICATED_WITHIN: Duration = Duration::from_secs(10);
+/// How long a node may take if it waits for the replicas of a partition before it responds.
+pub(crate) const REPLICATED_WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A topic and a partition.
 pub(crate) type TopicPartition = (Arc<str>, i32);
 
 /// A partition, the start of its log, and its end.
-pub(crate) type Extent = (i32, i64, i64);
+pub(crate) type PartitionOffsets = (i32, i64, i64);
 
 /// Drops queues from memory, because their stored state was changed without their leaders.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct ForgetQueues {
+pub(crate) struct InvalidateQueues {
     pub(crate) group: String,
     pub(crate) queues: Vec<(TopicId, i32)>,
     /// Whether the group's keyed queues of these partitions are gone too.
-    pub(crate) with_keyed: bool,
+    pub(crate) includes_keyed: bool,
 }
 
 // The queues are opened again from their stored state, so nothing is lost.
-link::request!(ForgetQueues, "queues.forget", Read, Data => ());
+link::request!(InvalidateQueues, "queues.forget", Read, Data => ());
 
 /// Counts the records that the stored queues of a deleted topic have waited for.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct CountWaiting {
+pub(crate) struct CountStoredBacklogs {
     pub(crate) topic: TopicId,
-    pub(crate) extents: Vec<Extent>,
+    pub(crate) log_ranges: Vec<PartitionOffsets>,
 }
 
 // The response has the name, the partition and the count of each queue.
-link::request!(CountWaiting, "queues.count_waiting", Read, Data => Vec<(Arc<str>, i32, i64)>);
+link::request!(CountStoredBacklogs, "queues.count_waiting", Read, Data => Vec<(Arc<str>, i32, i64)>);
 
 /// Runs an operation on the stored state of a group's queues, at the leader of its shard.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -57,6 +57,7 @@ impl Request for AccessQueueState {
     const NAME: &'static str = "queues.state";
     type Response = Vec<StateOutcome>;
 
+    /// Tells the link between nodes what a late or repeated delivery of this request could do.
     fn effect(&self) -> Effect {
         match self.operation {
             StateOperation::Summarize => Effect::Read,
@@ -76,18 +77,18 @@ link::request!(LogRanges, "partitions.ranges", Read, Data => Vec<Option<Range<Of
 
 /// Asks a coordinator whether a share group used a topic before a recovery of its queue state.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct UsedBefore {
+pub(crate) struct UsedBeforeRecovery {
     pub(crate) group: String,
     pub(crate) topic: TopicId,
     /// The leader epoch of the recovery.
-    pub(crate) recovery: i32,
+    pub(crate) recovery_epoch: i32,
 }
 
-link::request!(UsedBefore, "groups.used_before", Read, Data => Result<bool, String>);
+link::request!(UsedBeforeRecovery, "groups.used_before", Read, Data => Result<bool, String>);
 
 /// Asks a leader which transaction a producer has open in each partition.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct OpenInPartitions {
+pub(crate) struct FindOpenTransactions {
     pub(crate) producer: ProducerId,
     pub(crate) partitions: Vec<TopicPartition>,
 }
@@ -101,20 +102,20 @@ pub(crate) struct OpenTransaction {
     /// The leader epoch of that record, unless it is deleted.
     pub(crate) epoch: Option<i32>,
     /// Whether it began before the partition's last unclean election.
-    pub(crate) is_across_loss: bool,
+    pub(crate) spans_unclean_election: bool,
 }
 
-link::request!(OpenInPartitions, "transactions.open_in_partitions", Read, Data => Result<Vec<Option<OpenTransaction>>, String>);
+link::request!(FindOpenTransactions, "transactions.open_in_partitions", Read, Data => Result<Vec<Option<OpenTransaction>>, String>);
 
 /// Asks a coordinator which partitions the open transactions of some producers have.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct OpenAtCoordinator {
+pub(crate) struct FindTransactionPartitions {
     /// The node has to lead all these partitions of `__transaction_state`.
     pub(crate) shards: Vec<i32>,
     pub(crate) producers: Vec<i64>,
 }
 
-link::request!(OpenAtCoordinator, "transactions.open_at_coordinator", Read, Data => Result<Vec<(i64, TopicPartition)>, String>);
+link::request!(FindTransactionPartitions, "transactions.open_at_coordinator", Read, Data => Result<Vec<(i64, TopicPartition)>, String>);
 
 /// Asks a leader to write the marker that ends a transaction.
 #[derive(Clone, Debug, Serialize, Deserialize)]

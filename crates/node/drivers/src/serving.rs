@@ -9,13 +9,13 @@ use replicas::counting::CountMessages;
 
 use crate::queues::{CountQueues, Queues};
 use crate::requests::{
-    AccessQueueState, CountWaiting, ForgetQueues, LogRanges, OpenAtCoordinator, OpenInPartitions,
-    UsedBefore, WriteMarkers,
+    AccessQueueState, CountStoredBacklogs, FindOpenTransactions, FindTransactionPartitions,
+    InvalidateQueues, LogRanges, UsedBeforeRecovery, WriteMarkers,
 };
-use crate::transactions::{JoinTransaction, Transactions};
+use crate::transactions::{JoinTransaction, MarkerFault, Transactions};
 
 impl Drivers {
-    /// Begins to serve the requests of all nodes' drivers, including these.
+    /// Registers the handlers for the requests that nodes send each other about queues, transactions, groups, and claims (the offsets that readers still need). This node's own requests take the same way.
     pub fn serve(self: &Arc<Drivers>) {
         self.serve_queues();
         self.serve_transactions();
@@ -28,55 +28,64 @@ impl Drivers {
                 report
             });
             match reporting.await {
-                Ok(report) => report.finish().await,
+                Ok(report) => report.into_response().await,
+                // An empty response covers no coordinator shard, so the leader deletes nothing.
                 Err(_) => NodeClaims::default(),
             }
         });
-        link.serve(&self.groups, async |groups: Arc<Groups>, request: UsedBefore, _| {
-            groups.used_before_here(&request.group, request.topic, request.recovery).await
+        link.serve(&self.groups, async |groups: Arc<Groups>, request: UsedBeforeRecovery, _| {
+            groups
+                .used_before_recovery_locally(&request.group, request.topic, request.recovery_epoch)
+                .await
         });
     }
 
+    /// Registers the handlers for other nodes' requests about queues (share partitions), and about the offsets and message counts of partitions.
     fn serve_queues(&self) {
         let link = self.replicas.node.link();
         link.serve(&self.replicas, |replicas, request: CountMessages, _| {
             replicas.count_led(request)
         });
-        link.serve(&self.queues, async |queues: Arc<Queues>, request: ForgetQueues, _| {
-            queues.forget_queues(&request);
+        link.serve(&self.queues, async |queues: Arc<Queues>, request: InvalidateQueues, _| {
+            queues.invalidate_queues(&request);
         });
         link.serve(&self.queues, |queues, request: CountQueues, _| {
-            queues.count_led_queues(request)
+            queues.count_leader_queues(request)
         });
-        link.serve(&self.queues, async |queues: Arc<Queues>, request: CountWaiting, _| {
-            queues.stored_waiting(request.topic, &request.extents)
+        link.serve(&self.queues, async |queues: Arc<Queues>, request: CountStoredBacklogs, _| {
+            queues.stored_backlogs(request.topic, &request.log_ranges)
         });
         link.serve(&self.queues, async |queues: Arc<Queues>, request: AccessQueueState, _| {
             queues.queue_state_here(&request.group, request.operation, &request.queues).await
         });
         link.serve(&self.queues, async |queues: Arc<Queues>, LogRanges(partitions), _| {
-            partitions.iter().map(|partition| queues.led_log_range(partition)).collect()
+            partitions.iter().map(|partition| queues.leader_log_range(partition)).collect()
         });
     }
 
+    /// Registers the handlers for other nodes' requests about transactions: finding open ones, adding partitions, and writing markers.
     fn serve_transactions(&self) {
         let link = self.replicas.node.link();
         let driver = &self.transactions;
-        link.serve(driver, async |driver: Arc<Transactions>, request: OpenInPartitions, _| {
-            driver.open_in_led(request.producer, &request.partitions).await
+        link.serve(driver, async |driver: Arc<Transactions>, request: FindOpenTransactions, _| {
+            driver.find_open_transactions(request.producer, &request.partitions).await
         });
-        link.serve(driver, async |driver: Arc<Transactions>, request: OpenAtCoordinator, _| {
-            driver.open_here(&request.shards, &request.producers).await
-        });
+        link.serve(
+            driver,
+            async |driver: Arc<Transactions>, request: FindTransactionPartitions, _| {
+                driver.list_coordinated_partitions(&request.shards, &request.producers).await
+            },
+        );
         link.serve(driver, async |driver: Arc<Transactions>, request: JoinTransaction, _| {
-            driver.join_here(request).await
+            driver.handle_join_request(request).await
         });
         link.serve(driver, async |driver: Arc<Transactions>, request: WriteMarkers, _| {
             let outcomes = driver.write_markers(&request.marker, &request.partitions).await;
-            outcomes
-                .iter()
-                .map(|outcome| outcome.as_ref().err().is_none_or(|fault| fault.is_outdated()))
-                .collect()
+            let needs_no_retry = |outcome: &Result<(), MarkerFault>| match outcome {
+                Ok(()) => true,
+                Err(error) => error.is_outdated(),
+            };
+            outcomes.iter().map(needs_no_retry).collect()
         });
     }
 }

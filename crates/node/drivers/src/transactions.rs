@@ -2,15 +2,15 @@
 //! `__transaction_state`.
 //!
 //! [`markers`] tells partitions how a transaction has ended. [`admission`] asks the coordinator whether a
-//! partition belongs to a transaction, before its first records are appended there. [`forgotten`] aborts what a
-//! recovery has left open, and [`doubts`] keeps it apart from later transactions. [`gateways`] has the calls of AMQP and STOMP.
+//! partition belongs to a transaction, before its first records are appended there. [`hanging`] aborts what a
+//! recovery has left open, and [`unclean_elections`] keeps it apart from later transactions. [`gateways`] has the calls of AMQP and STOMP.
 
 mod admission;
-mod doubts;
 mod driver;
-mod forgotten;
 mod gateways;
+mod hanging;
 mod markers;
+mod unclean_elections;
 
 // Front ends use the requests and replies of the state machine.
 pub(crate) use self::admission::JoinTransaction;

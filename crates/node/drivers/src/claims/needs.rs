@@ -12,49 +12,52 @@ use super::report::Claimant;
 /// All claims on one partition.
 pub(crate) type Claims = BTreeMap<Claimant, OffsetSet>;
 
-/// How far the claims of each kind of reader hold in one partition.
+/// How far back the claims of each kind of reader hold in one partition.
 #[derive(Clone, Debug)]
-pub(crate) struct Bounds {
-    /// The names of the progress of its AMQP queue. Empty if it has none, or if a person has set a retention.
+pub(crate) struct ClaimBounds {
+    /// The names under which the partition's AMQP queue stores its progress, one for each priority level. Empty if it has no queue, or if an operator has set a retention.
+    #[deprecated = "RN:pub:5263920:queue_levels:amqp_queue_names"]
     pub queue_levels: Vec<Arc<str>>,
     /// Groups lose the records below this offset.
     pub groups_from: Offset,
     /// MQTT's sessions and shared subscriptions lose the records below this offset.
     pub sessions_from: Offset,
     /// MQTT's search for retained messages loses the records below this offset.
+    #[deprecated = "RN:pub:8886717:scan_from:retained_scan_from"]
     pub scan_from: Offset,
 }
 
-/// The offsets that the readers of a partition need.
-pub(crate) fn needed(claims: &Claims, bounds: &Bounds) -> OffsetSet {
+/// Computes the offsets of a partition that must be retained: the union of its readers' claims, which are the offsets that each has not finished. `bounds` says how far back the claims of each kind of reader count.
+pub(crate) fn needed_offsets(claims: &Claims, bounds: &ClaimBounds) -> OffsetSet {
     let mut needed = OffsetSet::new();
-    let mut add = |offsets: &OffsetSet, from: Offset| {
+    let mut add_from = |offsets: &OffsetSet, from: Offset| {
         let clipped = offsets.iter().map(|range| range.start.max(from)..range.end);
         needed.extend(clipped.filter(|range| !range.is_empty()));
     };
     let progress_of = |name: &Arc<str>| claims.get(&Claimant::Queue(name.clone()));
 
-    for level in &bounds.queue_levels {
+    for level_name in &bounds.queue_levels {
         // A queue without stored progress has finished nothing.
-        add(progress_of(level).unwrap_or(&from(Offset::ZERO)), Offset::ZERO);
+        add_from(progress_of(level_name).unwrap_or(&all_offsets_from(Offset::ZERO)), Offset::ZERO);
     }
     for (claimant, offsets) in claims {
         match claimant {
-            Claimant::RetainedScan => add(offsets, bounds.scan_from),
-            Claimant::Sessions => add(offsets, bounds.sessions_from),
+            Claimant::RetainedScan => add_from(offsets, bounds.scan_from),
+            Claimant::Sessions => add_from(offsets, bounds.sessions_from),
             Claimant::Share(name) => {
-                add(progress_of(name).unwrap_or(offsets), bounds.sessions_from);
+                // An MQTT shared subscription claims everything from its start, until its queue has stored progress.
+                add_from(progress_of(name).unwrap_or(offsets), bounds.sessions_from);
             }
-            // It counts through its AMQP queue or its shared subscription, as long as that exists.
+            // This is the progress of an AMQP queue or a shared subscription. It was counted above, unless its owner is deleted.
             Claimant::Queue(name) if anchored::start_of(name).is_some() => {}
-            Claimant::Queue(_) | Claimant::Groups => add(offsets, bounds.groups_from),
+            Claimant::Queue(_) | Claimant::Groups => add_from(offsets, bounds.groups_from),
         }
     }
     needed
 }
 
 /// All offsets from `start` on.
-pub(crate) fn from(start: Offset) -> OffsetSet {
+pub(crate) fn all_offsets_from(start: Offset) -> OffsetSet {
     (start < Offset::MAX).then_some(start..Offset::MAX).into_iter().collect()
 }
 
@@ -68,9 +71,9 @@ mod tests {
         ranges.iter().map(|(start, end)| Offset(*start)..Offset(*end)).collect()
     }
 
-    fn bounds(queue_levels: &[&Arc<str>]) -> Bounds {
+    fn bounds(queue_levels: &[&Arc<str>]) -> ClaimBounds {
         let queue_levels = queue_levels.iter().map(|name| (*name).clone()).collect();
-        Bounds {
+        ClaimBounds {
             queue_levels,
             groups_from: Offset(50),
             sessions_from: Offset(20),
@@ -89,23 +92,23 @@ mod tests {
         ]);
 
         let expected = set(&[(3, 4), (20, 22), (60, 61), (80, END)]);
-        assert_eq!(needed(&claims, &bounds(&[&queue])), expected);
+        assert_eq!(needed_offsets(&claims, &bounds(&[&queue])), expected);
     }
 
     #[test]
     fn a_reader_without_stored_progress_has_finished_nothing() {
         let share = anchored::name(2, 30);
         let mut claims = Claims::from([(Claimant::Share(share.clone()), set(&[(30, END)]))]);
-        assert_eq!(needed(&claims, &bounds(&[])), set(&[(30, END)]));
-        assert_eq!(needed(&claims, &bounds(&[&anchored::name(1, 0)])), set(&[(0, END)]));
+        assert_eq!(needed_offsets(&claims, &bounds(&[])), set(&[(30, END)]));
+        assert_eq!(needed_offsets(&claims, &bounds(&[&anchored::name(1, 0)])), set(&[(0, END)]));
 
         claims.insert(Claimant::Queue(share), set(&[(70, END)]));
-        assert_eq!(needed(&claims, &bounds(&[])), set(&[(70, END)]));
+        assert_eq!(needed_offsets(&claims, &bounds(&[])), set(&[(70, END)]));
     }
 
     #[test]
     fn the_progress_of_a_deleted_queue_claims_nothing() {
         let claims = Claims::from([(Claimant::Queue(anchored::name(1, 0)), set(&[(0, END)]))]);
-        assert_eq!(needed(&claims, &bounds(&[])), set(&[]));
+        assert_eq!(needed_offsets(&claims, &bounds(&[])), set(&[]));
     }
 }

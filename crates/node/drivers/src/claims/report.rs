@@ -12,17 +12,17 @@ use replicas::append::acknowledged;
 use replication::Partition;
 use serde::{Deserialize, Serialize};
 
-const ACKNOWLEDGED_WITHIN: std::time::Duration = std::time::Duration::from_secs(2);
+const ACKNOWLEDGEMENT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// A partition of a topic.
-pub(crate) type Key = (TopicId, i32);
+pub(crate) type PartitionKey = (TopicId, i32);
 
 /// Asks a node for the claims on these partitions.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct FindClaims {
-    pub(crate) wanted: BTreeSet<Key>,
+    pub(crate) partitions: BTreeSet<PartitionKey>,
     /// The topics that store MQTT's messages.
-    pub(crate) mapped: BTreeSet<TopicId>,
+    pub(crate) mqtt_topics: BTreeSet<TopicId>,
 }
 
 link::request!(FindClaims, "claims.find", Read, Background => NodeClaims);
@@ -39,18 +39,19 @@ pub enum Claimant {
     /// The stored progress of the queue with this name. It belongs to an AMQP queue, a shared subscription or a group.
     Queue(Arc<str>),
     /// A shared subscription of MQTT, from its start on. Its queue has this name, and knows more once it has stored progress.
+    #[deprecated = "RN:pub:8952704:Share:SharedSubscription"]
     Share(Arc<str>),
 }
 
 /// Offsets, as the starts and ends of their ranges.
-type Ranges = Vec<(i64, i64)>;
+type OffsetRanges = Vec<(i64, i64)>;
 
-/// The answer of one node.
+/// The response of one node.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct NodeClaims {
-    /// The shards that it covers, each with its topic and its number.
+    /// The shards whose claims it has in full, each with its topic and its partition index.
     pub(crate) shards: Vec<(String, i32)>,
-    pub(crate) claims: Vec<(Key, Claimant, Ranges)>,
+    pub(crate) claims: Vec<(PartitionKey, Claimant, OffsetRanges)>,
 }
 
 /// A shard whose claims a report has.
@@ -59,51 +60,65 @@ struct ReportedShard {
     partition: Arc<Partition>,
     epoch: LeaderEpoch,
     /// The claims count once the shard's log is acknowledged up to here, because its next leader may need more before that.
-    end: Option<Offset>,
+    required_end: Option<Offset>,
 }
 
 /// Collects the claims of a node's shards on the partitions that a leader has asked for.
 #[derive(Debug)]
 pub struct ClaimsReport {
     image: Arc<Image>,
-    wanted: BTreeSet<Key>,
-    mapped: BTreeSet<TopicId>,
+    requested: BTreeSet<PartitionKey>,
+    mqtt_topics: BTreeSet<TopicId>,
     shards: Vec<ReportedShard>,
-    claims: BTreeMap<(Key, Claimant), OffsetSet>,
+    claims: BTreeMap<(PartitionKey, Claimant), OffsetSet>,
 }
 
 impl ClaimsReport {
     pub(crate) fn new(
         image: Arc<Image>,
-        FindClaims { wanted, mapped }: FindClaims,
+        FindClaims { partitions, mqtt_topics }: FindClaims,
     ) -> ClaimsReport {
-        ClaimsReport { image, wanted, mapped, shards: Vec::new(), claims: BTreeMap::new() }
+        ClaimsReport {
+            image,
+            requested: partitions,
+            mqtt_topics,
+            shards: Vec::new(),
+            claims: BTreeMap::new(),
+        }
     }
 
-    /// The partitions that the leader has asked for, each with its topic.
+    /// The partitions whose claims a leader has requested, each as its topic and partition index. Leaves out topics that this node does not know.
     #[must_use]
+    #[deprecated = "RN:pub:699088:wanted:requested_partitions"]
     pub fn wanted(&self) -> Vec<(Arc<TopicImage>, i32)> {
-        let known = |(id, number): &Key| Some((self.image.topic_by_id(*id)?.clone(), *number));
-        self.wanted.iter().filter_map(known).collect()
+        let resolve =
+            |(id, index): &PartitionKey| Some((self.image.topic_by_id(*id)?.clone(), *index));
+        self.requested.iter().filter_map(resolve).collect()
     }
 
-    /// Those of [`ClaimsReport::wanted`] that store MQTT's messages. MQTT has no claim on others.
+    /// The requested partitions that store MQTT's messages. MQTT has no claim on others.
     #[must_use]
+    #[deprecated = "RN:pub:3745871:wanted_of_mqtt:requested_mqtt_partitions"]
     pub fn wanted_of_mqtt(&self) -> Vec<(Arc<TopicImage>, i32)> {
-        self.wanted().into_iter().filter(|(topic, _)| self.mapped.contains(&topic.id)).collect()
+        self.wanted()
+            .into_iter()
+            .filter(|(topic, _)| self.mqtt_topics.contains(&topic.id))
+            .collect()
     }
 
     /// Whether the leader has asked for this partition.
     #[must_use]
-    pub fn wants(&self, partition: Key) -> bool {
-        self.wanted.contains(&partition)
+    #[deprecated = "RN:pub:5562196:wants:is_requested"]
+    pub fn wants(&self, partition: PartitionKey) -> bool {
+        self.requested.contains(&partition)
     }
 
-    /// Enters the offsets that a reader has not finished. `epoch` is the leader epoch in which it has taken them. If the log may have
-    /// lost its end since, other records can be at the offsets that it has finished, so it claims them all.
+    /// Adds the offsets of a partition that a reader has not finished (its claim), if the leader has requested that partition.
+    ///
+    /// `epoch` is the leader epoch in which the reader has stored its progress. If the log may have been truncated since, other records can be at the offsets that it has finished, so it claims the whole log.
     pub fn add(
         &mut self,
-        partition: Key,
+        partition: PartitionKey,
         claimant: Claimant,
         epoch: Option<LeaderEpoch>,
         offsets: impl IntoIterator<Item = Range<Offset>>,
@@ -111,35 +126,40 @@ impl ClaimsReport {
         if !self.wants(partition) {
             return;
         }
-        let (topic, number) = partition;
-        let known = self.image.topic_by_id(topic).and_then(|topic| topic.partition(number));
-        let is_outdated =
-            known.zip(epoch).is_some_and(|(known, epoch)| known.safety.may_be_cut_after(epoch));
+        let (topic, index) = partition;
+        let metadata = self.image.topic_by_id(topic).and_then(|topic| topic.partition(index));
+        let may_be_truncated = metadata
+            .zip(epoch)
+            .is_some_and(|(metadata, epoch)| metadata.safety.may_be_cut_after(epoch));
 
         let claimed = self.claims.entry((partition, claimant)).or_default();
         claimed.extend(offsets.into_iter().filter(|range| !range.is_empty()));
-        claimed.extend(is_outdated.then_some(Offset::ZERO..Offset::MAX));
+        claimed.extend(may_be_truncated.then_some(Offset::ZERO..Offset::MAX));
     }
 
-    /// Notes that the report has all claims of a shard.
-    pub(crate) fn cover(
+    /// Records that the report has all claims of a coordinator shard, which is `partition` of an internal topic. With `required_end`, they count only once its log is acknowledged up to there.
+    pub(crate) fn mark_shard_reported(
         &mut self,
         partition: Arc<Partition>,
         epoch: LeaderEpoch,
-        end: Option<Offset>,
+        required_end: Option<Offset>,
     ) {
-        self.shards.push(ReportedShard { partition, epoch, end });
+        self.shards.push(ReportedShard { partition, epoch, required_end });
     }
 
-    /// Waits for the shards' acknowledgements, and names only the shards that get them in time.
-    pub(crate) async fn finish(self) -> NodeClaims {
-        let deadline = Deadline::after(ACKNOWLEDGED_WITHIN);
+    /// Builds the response to the leader that has requested the claims (the offsets that readers have not finished).
+    ///
+    /// It also lists the coordinator shards that it covers, because the leader deletes nothing while one is missing. A shard that copies records is listed only if the copies are acknowledged in time.
+    pub(crate) async fn into_response(self) -> NodeClaims {
+        let deadline = Deadline::after(ACKNOWLEDGEMENT_TIMEOUT);
         let has_mqtt = !self.wanted_of_mqtt().is_empty();
         let mut shards = Vec::new();
-        for ReportedShard { partition, epoch, end } in self.shards {
-            let is_covered = match end.filter(|_| has_mqtt) {
-                Some(end) => {
-                    timeout_at(deadline, acknowledged(&partition, end, epoch)).await == Some(Ok(()))
+        for ReportedShard { partition, epoch, required_end } in self.shards {
+            // Only MQTT's shards copy records, so other requests need not wait.
+            let is_covered = match required_end.filter(|_| has_mqtt) {
+                Some(required_end) => {
+                    timeout_at(deadline, acknowledged(&partition, required_end, epoch)).await
+                        == Some(Ok(()))
                 }
                 None => true,
             };
@@ -147,7 +167,7 @@ impl ClaimsReport {
                 shards.push((partition.id().topic.to_string(), partition.id().index));
             }
         }
-        let encode = |((partition, claimant), offsets): ((Key, Claimant), OffsetSet)| {
+        let encode = |((partition, claimant), offsets): ((PartitionKey, Claimant), OffsetSet)| {
             let ranges = offsets.iter().map(|range| (range.start.0, range.end.0));
             (partition, claimant, ranges.collect())
         };

@@ -8,24 +8,34 @@ const BATCH_BYTES: usize = 256 * 1024;
 /// About what the log adds to a key and a value.
 const RECORD_OVERHEAD: usize = 12;
 
-/// Splits `records` into batches of about `BATCH_BYTES`. With `has_full_records`, a record that would reach that size begins a new
-/// batch. Two neighbours are never split if `belong_together` returns true for their keys.
-pub(super) fn split(
+/// Where a record goes that would make its batch reach `BATCH_BYTES`.
+#[derive(Clone, Copy)]
+pub(super) enum LargeRecord {
+    BeginsBatch,
+    /// It stays with the records before it, and ends their batch.
+    JoinsBatch,
+}
+
+/// Splits a coordinator's `records` into batches of about `BATCH_BYTES`. Two neighbours are never split if `belong_together` returns true for their keys, because a crash could keep one batch and lose the next.
+pub(super) fn split_into_batches(
     records: &[CoordinatorRecord],
-    has_full_records: bool,
+    large_record: LargeRecord,
     belong_together: fn(&[u8], &[u8]) -> bool,
 ) -> impl Iterator<Item = &[CoordinatorRecord]> {
-    let size = |it: &CoordinatorRecord| {
-        RECORD_OVERHEAD + it.key.len() + it.value.as_ref().map_or(0, Vec::len)
+    let size = |record: &CoordinatorRecord| {
+        RECORD_OVERHEAD + record.key.len() + record.value.as_ref().map_or(0, Vec::len)
     };
-    let mut bytes = 0;
-    records.chunk_by(move |last, next| {
-        bytes += size(last);
-        let next_bytes = if has_full_records { size(next) } else { 0 };
+    let mut batch_bytes = 0;
+    records.chunk_by(move |previous, next| {
+        batch_bytes += size(previous);
+        let next_bytes = match large_record {
+            LargeRecord::BeginsBatch => size(next),
+            LargeRecord::JoinsBatch => 0,
+        };
         let is_same_batch =
-            bytes + next_bytes < BATCH_BYTES || belong_together(&last.key, &next.key);
+            batch_bytes + next_bytes < BATCH_BYTES || belong_together(&previous.key, &next.key);
         if !is_same_batch {
-            bytes = 0;
+            batch_bytes = 0;
         }
         is_same_batch
     })
@@ -36,27 +46,27 @@ mod tests {
     use super::*;
 
     /// The sizes are in KiB.
-    fn check(sizes: &[usize], has_full_records: bool, is_whole: bool) -> Vec<usize> {
+    fn check(sizes: &[usize], large_record: LargeRecord, is_whole: bool) -> Vec<usize> {
         let record =
-            |it: &usize| CoordinatorRecord { key: vec![0], value: Some(vec![0; it << 10]) };
+            |kib: &usize| CoordinatorRecord { key: vec![0], value: Some(vec![0; kib << 10]) };
         let records = Vec::from_iter(sizes.iter().map(record));
         let together =
             if is_whole { |_: &[u8], _: &[u8]| true } else { |_: &[u8], _: &[u8]| false };
-        split(&records, has_full_records, together).map(<[_]>::len).collect()
+        split_into_batches(&records, large_record, together).map(<[_]>::len).collect()
     }
 
     #[test]
     fn the_large_reply_of_an_actor_stays_with_the_state_before_it() {
-        assert_eq!(check(&[1, 900, 1, 1], false, false), [2, 2]);
+        assert_eq!(check(&[1, 900, 1, 1], LargeRecord::JoinsBatch, false), [2, 2]);
     }
 
     #[test]
     fn a_record_that_fills_a_batch_begins_one() {
-        assert_eq!(check(&[200, 960, 960, 1, 1], true, false), [1, 1, 1, 2]);
+        assert_eq!(check(&[200, 960, 960, 1, 1], LargeRecord::BeginsBatch, false), [1, 1, 1, 2]);
     }
 
     #[test]
     fn records_that_belong_together_are_never_split() {
-        assert_eq!(check(&[300, 300, 300], false, true), [3]);
+        assert_eq!(check(&[300, 300, 300], LargeRecord::JoinsBatch, true), [3]);
     }
 }

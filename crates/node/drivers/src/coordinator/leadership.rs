@@ -1,7 +1,6 @@
 //! Loads a shard when this broker begins to lead its partition, and drops it when the leadership ends.
 //!
-//! When this broker begins to lead a partition, it makes sure that the old coordinator no longer answers, and
-//! replays the shard. Meanwhile requests are refused with [`Unavailable::Loading`].
+//! A new leader first makes sure that the old coordinator no longer responds, and then replays the shard. Meanwhile requests are rejected with [`Unavailable::Loading`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,54 +13,56 @@ use super::machine::{Machine, Unavailable};
 use super::{Coordinator, Shard, load};
 
 /// How long the timers of a loaded shard wait if too few replicas are in sync.
-const REPLICAS_PAUSE: Duration = Duration::from_secs(1);
+const UNDER_MIN_ISR_PAUSE: Duration = Duration::from_secs(1);
 
 impl<M: Machine> Coordinator<M> {
     /// Returns once this broker coordinates a shard. Only one task may wait here.
+    #[deprecated = "RN:pub:7651983:until_leading:wait_until_leader"]
     pub async fn until_leading(&self) {
         while self.shards.read().is_empty() {
-            self.led.notified().await;
+            self.leadership_changed.notified().await;
         }
     }
 
-    /// Loads a shard for each of `partitions` that this broker now leads, and drops the shards of the others. A partition that is led
-    /// in a new epoch is replayed again: another broker may have written to it.
+    /// Follows a change of leadership in the internal topic. Loads a shard (a state machine) for each of `partitions` that this broker now leads, and drops the shards of the others.
+    ///
+    /// A partition that it leads in a new epoch is loaded again, because another broker may have written to it.
     pub(crate) fn follow_leadership(
         self: &Arc<Self>,
         partitions: &[Arc<Partition>],
         partition_count: u32,
     ) {
-        let mut begun = Vec::new();
-        let mut ended = Vec::new();
+        let mut new_shards = Vec::new();
+        let mut old_shards = Vec::new();
         {
             let mut shards = self.shards.write();
             for partition in partitions {
-                let number = partition.id().index;
+                let index = partition.id().index;
                 let epoch = partition.leader_epoch();
                 let is_leader = partition.is_leader();
-                if shards.get(&number).is_some_and(|shard| is_leader && shard.epoch == epoch) {
+                if shards.get(&index).is_some_and(|shard| is_leader && shard.epoch == epoch) {
                     continue;
                 }
 
-                ended.extend(shards.remove(&number));
+                old_shards.extend(shards.remove(&index));
                 if is_leader {
                     let partition = partition.clone();
                     let shard = Arc::new(Shard { partition, epoch, state: Mutex::default() });
-                    shards.insert(number, shard.clone());
-                    begun.push(shard);
+                    shards.insert(index, shard.clone());
+                    new_shards.push(shard);
                 }
             }
         }
 
         // Set last: clients now find their coordinator and send requests.
         *self.partition_count.write() = Some(partition_count);
-        ended.iter().for_each(|shard| shard.resign());
-        self.take_over(begun);
-        self.led.notify_one();
+        old_shards.iter().for_each(|shard| shard.resign());
+        self.load_after_handover(new_shards);
+        self.leadership_changed.notify_one();
     }
 
-    /// Loads shards once their old coordinators have heard of the change. Those could answer with outdated state otherwise.
-    fn take_over(self: &Arc<Self>, shards: Vec<Arc<Shard<M>>>) {
+    /// Loads the shards of newly led partitions in the background, once the other nodes have heard of the metadata change. The old coordinators could respond with outdated state otherwise.
+    fn load_after_handover(self: &Arc<Self>, shards: Vec<Arc<Shard<M>>>) {
         if shards.is_empty() {
             return;
         }
@@ -69,8 +70,8 @@ impl<M: Machine> Coordinator<M> {
         let coordinator = self.clone();
         self.env.supervisor.spawn(async move {
             coordinator.quorum.announce_version().await;
-            for shard in shards.into_iter().filter(|it| !it.state.lock().resigned) {
-                coordinator.load(shard);
+            for shard in shards.into_iter().filter(|shard| !shard.state.lock().has_resigned) {
+                coordinator.load_shard(shard);
             }
         });
     }
@@ -82,36 +83,37 @@ impl<M: Machine> Coordinator<M> {
         shards.values().for_each(|shard| shard.resign());
     }
 
-    /// Replays the shard's partition into a new machine on a blocking thread. If the disk is full, marks the shard for a later attempt.
-    fn load(self: &Arc<Self>, shard: Arc<Shard<M>>) {
+    /// Builds a shard's state machine by replaying its partition on a blocking thread, and then lets it serve requests. If the disk is full, marks the shard for a later attempt.
+    fn load_shard(self: &Arc<Self>, shard: Arc<Shard<M>>) {
         let coordinator = self.clone();
         self.env.supervisor.spawn_blocking(move || {
             if shard.partition.log().is_err_and(|error| error.is_full()) {
                 // Tried again by `retry_loads`.
-                shard.state.lock().stale = true;
+                shard.state.lock().needs_reload = true;
                 return;
             }
             match load::replay::<M>(&shard.partition, coordinator.config.clone()) {
-                Ok((mut machine, end)) => {
+                Ok((mut machine, log_end)) => {
                     machine.begin(coordinator.env.clock.monotonic());
                     let mut state = shard.state.lock();
-                    if state.resigned {
+                    if state.has_resigned {
+                        // The leadership has ended during the replay.
                         return;
                     }
 
-                    state.appended = end;
+                    state.end_offset = log_end;
                     state.deadline = machine.deadline();
                     if shard.partition.lacks_replicas() {
                         // A timer that is due would fail to write, and so cause the next load at once.
-                        let later = coordinator.env.clock.monotonic() + REPLICAS_PAUSE;
-                        state.deadline = state.deadline.map(|due| due.max(later));
+                        let earliest = coordinator.env.clock.monotonic() + UNDER_MIN_ISR_PAUSE;
+                        state.deadline = state.deadline.map(|deadline| deadline.max(earliest));
                     }
 
                     state.machine = Some(machine);
-                    coordinator.sooner.notify_one();
+                    coordinator.timer_wakeup.notify_one();
                 }
                 // The node stops, or the partition has another leader.
-                Err(_) if !shard.is_still_led() => {}
+                Err(_) if !shard.is_still_leader() => {}
                 Err(error) => tracing::error!(
                     topic = M::TOPIC,
                     partition = shard.partition.id().index,
@@ -124,14 +126,15 @@ impl<M: Machine> Coordinator<M> {
 
     /// Retries the loads that failed because the disk was full. To be called every second or so while a disk is full.
     pub(crate) fn retry_loads(&self) {
-        self.sooner.notify_one();
+        self.timer_wakeup.notify_one();
     }
 
-    pub(super) fn replay_stale(self: &Arc<Self>) {
+    /// Loads each shard again whose append or load has failed, unless a disk failure has fenced its log.
+    pub(super) fn reload_failed_shards(self: &Arc<Self>) {
         for shard in self.shards() {
-            let is_stale = std::mem::take(&mut shard.state.lock().stale);
-            if is_stale && shard.partition.fenced().is_none() {
-                self.load(shard);
+            let needs_reload = std::mem::take(&mut shard.state.lock().needs_reload);
+            if needs_reload && shard.partition.fenced().is_none() {
+                self.load_shard(shard);
             }
         }
     }
@@ -139,19 +142,19 @@ impl<M: Machine> Coordinator<M> {
 
 impl<M: Machine> Shard<M> {
     /// Whether this broker still leads the partition in the shard's epoch, and its log is not closed. May open the log.
-    fn is_still_led(&self) -> bool {
+    fn is_still_leader(&self) -> bool {
         self.partition.is_leader()
             && self.partition.leader_epoch() == self.epoch
             && !matches!(self.partition.log(), Err(log::LogError::Closed))
     }
 
-    /// Drops the machine, and answers its parked requests with `NotCoordinator`, so that clients look for the new coordinator.
+    /// Drops the state machine, and replies to its waiting requests with `NotCoordinator`, so that clients look for the new coordinator.
     fn resign(&self) {
         let mut state = self.state.lock();
-        state.resigned = true;
+        state.has_resigned = true;
         if let Some(mut machine) = state.machine.take() {
             let replies = machine.end(Unavailable::NotCoordinator);
-            state.release(replies, Offset::ZERO);
+            state.send_parked_replies(replies, Offset::ZERO);
         }
     }
 }

@@ -15,60 +15,65 @@ const CHUNK_BYTES: usize = 1024 * 1024;
 const BATCH_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// How long to wait before damaged records are read again.
-const REPAIRED_AFTER: std::time::Duration = std::time::Duration::from_millis(100);
+const REPAIR_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(100);
 
-/// Replays the log. Returns the state machine and the log end.
+/// Builds a coordinator's state machine by replaying its partition from the log start. Returns the machine and the log end offset.
+///
+/// Waits for damaged records while another replica may repair them, and skips those that are lost.
 pub(super) fn replay<M: Machine>(
     partition: &Arc<Partition>,
     config: M::Config,
 ) -> Result<(M, Offset), String> {
     let log = partition.log().map_err(|error| error.to_string())?;
     let mut machine = M::create(config.clone());
-    let mut at = log.log_start();
+    let mut offset = log.log_start();
     let end = log.log_end();
-    while at < end {
-        let known = log.damages();
-        // Once the damage is quarantined, by whomever, the next read waits for its repair or skips it.
-        let finds_damage = || {
+    while offset < end {
+        let damages_before = log.damages();
+        // Scans the log for damage, and returns whether more is quarantined now, by whomever. The next read then waits for its repair or skips it.
+        let scrub_finds_damage = || {
             let _ = log.scrub(&FullSpeed);
-            log.damages() != known
+            log.damages() != damages_before
         };
 
-        let slice = match log.read(at, end, CHUNK_BYTES, true) {
+        let at_least_one_batch = true;
+        let slice = match log.read(offset, end, CHUNK_BYTES, at_least_one_batch) {
             Ok(slice) => slice,
+            // `report_damage` returns true if a repair from another replica is worth waiting for.
             Err(error) if error.is_damage() && partition.report_damage() => {
                 if !partition.is_leader() || log.is_closed() {
                     return Err(error.to_string());
                 }
+                // Keeps the log from being closed as idle meanwhile.
                 log.touch();
-                env::thread::rest(REPAIRED_AFTER);
+                env::thread::rest(REPAIR_POLL_INTERVAL);
                 continue;
             }
             Err(ReadError::Quarantined { damage, .. }) => {
-                report_loss::<M>(partition, damage.first..damage.end);
+                log_lost_records::<M>(partition, damage.first..damage.end);
                 machine.skip(damage.end.0 - damage.first.0);
-                at = damage.end;
+                offset = damage.end;
                 continue;
             }
             // Records were deleted meanwhile, and with them perhaps a tombstone for what has been replayed.
-            Err(ReadError::OutOfRange { log_start, .. }) if at < log_start => {
+            Err(ReadError::OutOfRange { log_start, .. }) if offset < log_start => {
                 return replay(partition, config);
             }
-            Err(error) if error.is_damage() && finds_damage() => continue,
+            Err(error) if error.is_damage() && scrub_finds_damage() => continue,
             Err(error) => return Err(error.to_string()),
         };
 
         let bytes = slice.load().map_err(|error| error.to_string())?;
         if bytes.is_empty() {
-            return Err(format!("nothing can be read at offset {at}, below the log end {end}"));
+            return Err(format!("nothing can be read at offset {offset}, below the log end {end}"));
         }
 
         for batch in batches(&bytes) {
             let batch = batch.map_err(|error| error.to_string())?;
-            at = batch.header.next_offset();
+            offset = batch.header.next_offset();
             let producer = batch.header.producer_id;
             if batch.header.attributes.is_control() {
-                if let Some((producer, marker)) = producer.zip(marker(&batch)) {
+                if let Some((producer, marker)) = producer.zip(parse_end_marker(&batch)) {
                     machine.end_transaction(producer, marker.committed);
                 }
                 continue;
@@ -90,9 +95,8 @@ pub(super) fn replay<M: Machine>(
     Ok((machine, end))
 }
 
-/// Logs damaged records that the replay skips. Their changes are lost: a group gets its previous committed offsets, for example, as the
-/// guide says.
-fn report_loss<M: Machine>(partition: &Partition, offsets: std::ops::Range<Offset>) {
+/// Logs damaged records that the replay skips. Their changes are lost: a group gets its previous committed offsets, for example.
+fn log_lost_records<M: Machine>(partition: &Partition, offsets: std::ops::Range<Offset>) {
     tracing::error!(
         topic = M::TOPIC, partition = partition.id().index,
         first = %offsets.start, end = %offsets.end,
@@ -101,7 +105,7 @@ fn report_loss<M: Machine>(partition: &Partition, offsets: std::ops::Range<Offse
 }
 
 /// The end marker in a control batch. `None` if compaction has emptied the batch.
-fn marker(batch: &Batch<'_>) -> Option<EndTxnMarker> {
+fn parse_end_marker(batch: &Batch<'_>) -> Option<EndTxnMarker> {
     let record = batch.records(batch.record_section()).next()?.ok()?;
     EndTxnMarker::parse(&record).ok()
 }

@@ -14,15 +14,17 @@ pub trait Machine: Debug + Send + Sized + 'static {
     const TOPIC: &'static str;
     /// Whether one record can fill a batch, and so has to begin one. Otherwise a large record stays with the small one before it,
     /// as an actor's reply must with its state.
+    #[deprecated = "RN:pub:9662155:HAS_FULL_RECORDS:HAS_LARGE_RECORDS"]
     const HAS_FULL_RECORDS: bool = false;
     /// Whether an earlier release let users create a topic of that name. Such a topic is left alone.
+    #[deprecated = "RN:pub:7687769:MAY_BE_ORDINARY:MAY_BE_USER_TOPIC"]
     const MAY_BE_ORDINARY: bool = false;
     /// Whether it copies records of other topics into its shard. It then needs those until the copies are acknowledged. A reader that has
     /// finished a record needs it no more, even if its progress is lost.
     const COPIES_RECORDS: bool = false;
     /// What a new machine needs.
     type Config: Clone + Debug + Send + Sync + 'static;
-    /// What callers ask.
+    /// What callers request.
     type Request: Send;
     /// What they get.
     type Reply: Debug + Send + 'static;
@@ -36,22 +38,26 @@ pub trait Machine: Debug + Send + Sized + 'static {
     fn replay(&mut self, key: &[u8], value: Option<&[u8]>, producer: Option<ProducerId>);
 
     /// So many of the next records are damaged, and are not replayed.
+    #[deprecated = "RN:pub:6496788:skip:skip_damaged"]
     fn skip(&mut self, _records: i64) {}
 
     /// The marker of a producer's transaction is in the log.
     fn end_transaction(&mut self, _producer: ProducerId, _is_committed: bool) {}
 
-    /// Ends the replay.
+    /// Ends the replay. The machine gets requests from now on.
+    #[deprecated = "RN:pub:4335445:begin:finish_replay"]
     fn begin(&mut self, now: Duration);
 
     /// Tells the machine that the wall time may turn out to be up to this many milliseconds later, because the nodes' clocks disagree.
+    #[deprecated = "RN:pub:3209718:doubt_time:set_clock_uncertainty"]
     fn doubt_time(&mut self, _ms: i64) {}
 
-    /// Handles a request. The step has its reply under `token`, unless the machine parks it.
+    /// Handles a request. The returned step has the reply under `token`, unless the machine parks the request in order to reply in a later step.
+    #[deprecated = "RN:pub:7557300:take:handle_request"]
     fn take(
         &mut self,
         now: Duration,
-        wall: Timestamp,
+        wall_time: Timestamp,
         token: Token,
         request: Self::Request,
     ) -> Step<Self>;
@@ -60,12 +66,14 @@ pub trait Machine: Debug + Send + Sized + 'static {
     fn deadline(&self) -> Option<Duration>;
 
     /// Does what is due.
-    fn run_timers(&mut self, now: Duration, wall: Timestamp) -> Step<Self>;
+    fn run_timers(&mut self, now: Duration, wall_time: Timestamp) -> Step<Self>;
 
-    /// Ends the machine. Answers all parked requests.
-    fn end(&mut self, why: Unavailable) -> Vec<(Token, Self::Reply)>;
+    /// Ends the machine. Returns an error reply for each parked request.
+    #[deprecated = "RN:pub:3723190:end:shut_down"]
+    fn end(&mut self, error: Unavailable) -> Vec<(Token, Self::Reply)>;
 
     /// The producer whose transaction the request's records belong to.
+    #[deprecated = "RN:pub:7224732:transaction:transaction_of"]
     fn transaction(_: &Self::Request) -> Option<(ProducerId, ProducerEpoch)> {
         None
     }
@@ -73,27 +81,31 @@ pub trait Machine: Debug + Send + Sized + 'static {
     /// Whether the request may write records.
     fn may_write(request: &Self::Request) -> bool;
 
-    /// Whether the partition can take what a request, or else the timers, may write. A refused append costs a replay.
+    /// Whether the partition can take what a request, or else the timers, may write. A rejected append costs a replay.
+    #[deprecated = "RN:pub:7172450:has_room:has_capacity"]
     fn has_room(_: &Arc<Partition>, _: Option<&Self::Request>) -> bool {
         true
     }
 
     /// Whether two records, given their keys, must be in one batch, so that a crash leaves both or neither.
+    #[deprecated = "RN:pub:9058311:belong_together:must_share_batch"]
     fn belong_together(_: &[u8], _: &[u8]) -> bool {
         false
     }
 
-    /// Enters the offsets that the machine's readers have not finished.
+    /// Adds the offsets that the machine's readers have not finished (their claims), so that retention keeps those.
     fn report_claims(&self, _: &mut crate::claims::ClaimsReport) {}
 
-    /// The reply to a request that does not reach the machine.
-    fn refuse(request: &Self::Request, why: Unavailable) -> Self::Reply;
+    /// The error reply to a request that does not reach the machine.
+    #[deprecated = "RN:pub:8841671:refuse:reject_request"]
+    fn refuse(request: &Self::Request, error: Unavailable) -> Self::Reply;
 
-    /// Replaces the outcome of a reply, because the records could not be committed. Keeps errors.
-    fn replace(reply: Self::Reply, why: Unavailable) -> Self::Reply;
+    /// Turns a successful reply into an error, because its records could not be committed. Keeps a reply that is an error already.
+    #[deprecated = "RN:pub:3450185:replace:fail_reply"]
+    fn replace(reply: Self::Reply, error: Unavailable) -> Self::Reply;
 }
 
-/// What the driver has to do after a request or a timer.
+/// What the coordinator has to do after its machine has handled a request or a timer.
 #[derive(Debug)]
 pub struct Step<M: Machine> {
     /// Records to append, in order.
@@ -102,14 +114,16 @@ pub struct Step<M: Machine> {
     pub transaction: Option<(ProducerId, ProducerEpoch)>,
     /// Replies to release once the records are committed.
     pub replies: Vec<(Token, M::Reply)>,
-    /// Replies and tasks depend on all earlier records.
+    /// Even without records, the replies and tasks wait until all earlier records are committed.
+    #[deprecated = "RN:pub:7557911:barrier:awaits_earlier_appends"]
     pub barrier: bool,
     /// Tasks to begin with once the records are committed.
     pub tasks: Vec<M::Task>,
 }
 
-/// Why a shard does not answer.
+/// Why a shard cannot serve a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:9010365:Unavailable:ShardError"]
 pub enum Unavailable {
     /// Another broker coordinates it.
     NotCoordinator,

@@ -8,11 +8,11 @@ use records::Offset;
 use replicas::Topic;
 use replication::Partition;
 
-use super::lanes::Delays;
-use super::refusal::ScheduleError;
-use super::schedule::Schedule;
-use super::walk::{is_aborted, walk_within};
-use crate::drops::{Reader, Reason};
+use super::error::ScheduleError;
+use super::scan::{for_each_hidden_batch_limited, is_aborted};
+use super::schedule::DelaySchedule;
+use super::workers::Delays;
+use crate::drops::{DropReason, Reader};
 
 /// The most bytes that are read to count the records of a deleted topic. Changes of the metadata wait for that read.
 const DELETED_BYTES_MAX: usize = 16 << 20;
@@ -21,6 +21,7 @@ const DELETED_BYTES_MAX: usize = 16 << 20;
 #[derive(Default)]
 pub(crate) struct HiddenCount {
     /// The offsets in the range that consumers do not get.
+    #[deprecated = "RN:pub:505761:offsets:hidden_offsets"]
     pub offsets: i64,
     /// The records of the whole partition that are not due yet.
     pub waiting: i64,
@@ -29,78 +30,84 @@ pub(crate) struct HiddenCount {
 }
 
 impl Delays {
-    /// Counts the offsets in `range` that are hidden from consumers, and the partition's records that are not due yet. Reads about
-    /// `bytes_left` at most, subtracts what it has read, and waits for the disk.
-    pub(crate) fn count(
+    /// Counts the offsets in `range` that are hidden from consumers, such as those of delayed records, and the partition's delayed records that are not due yet.
+    ///
+    /// Reads about `bytes_left` at most, subtracts what it has read, and blocks on the disk.
+    pub(crate) fn count_hidden(
         &self,
         partition: &Arc<Partition>,
         range: Range<Offset>,
         bytes_left: &mut usize,
     ) -> HiddenCount {
         let mut count = HiddenCount::default();
+        // `at_rest` has the offsets of a closed log, so an empty one need not be opened.
         if partition.delays_delivery() && partition.at_rest().is_none_or(|(start, end)| start < end)
         {
-            let waiting = self.count_waiting(partition, bytes_left, &mut count.waiting);
-            let offsets = walk_within(partition, range.clone(), bytes_left, |batch| {
-                let mut hidden = 0;
-                each_hidden(batch, |_| hidden += 1)?;
-                count.offsets +=
-                    hidden.min(batch.header.next_offset().min(range.end) - range.start);
-                Ok(())
-            });
-            count.is_partial = waiting.and(offsets).is_err() || *bytes_left == 0;
+            let waiting_result = self.count_waiting(partition, bytes_left, &mut count.waiting);
+            let hidden_result =
+                for_each_hidden_batch_limited(partition, range.clone(), bytes_left, |batch| {
+                    let mut hidden = 0;
+                    each_hidden(batch, |_| hidden += 1)?;
+                    // The batch may reach beyond the range.
+                    count.offsets +=
+                        hidden.min(batch.header.next_offset().min(range.end) - range.start);
+                    Ok(())
+                });
+            count.is_partial =
+                waiting_result.is_err() || hidden_result.is_err() || *bytes_left == 0;
         }
         count
     }
 
-    /// Reports the delayed records and the half records of a topic whose files are about to go.
-    pub(crate) fn count_deleted(&self, topic: &Topic) {
+    /// Reports the undelivered records of a deleted topic as dropped, before its files go: delayed records, and half records (uncommitted transactional messages of RocketMQ).
+    pub(crate) fn report_deleted_topic(&self, topic: &Topic) {
         let mut bytes_left = DELETED_BYTES_MAX;
         for partition in topic.partitions() {
-            let Some(lane) = self.lane(&partition) else { continue };
+            let Some(worker) = self.worker_of(&partition) else { continue };
             let mut waiting = 0;
-            let counted = self.count_waiting(&partition, &mut bytes_left, &mut waiting);
-            if let Some(Schedule { timers, .. }) = &*lane.schedule.lock() {
-                // A closed log cannot be opened any more, so each of its batches counts as one record.
-                if counted.is_err() || bytes_left == 0 {
+            let result = self.count_waiting(&partition, &mut bytes_left, &mut waiting);
+            if let Some(DelaySchedule { timers, .. }) = &*worker.schedule.lock() {
+                // The count is incomplete, for example because a closed log cannot be opened any more. Each batch with waiting records has at least one.
+                if result.is_err() || bytes_left == 0 {
                     waiting = waiting.max(timers.batches().try_into().unwrap_or(0));
                 }
                 waiting += i64::try_from(timers.pending.newest_halves().count()).unwrap_or(0);
             }
 
-            let number = partition.id().index;
+            let index = partition.id().index;
             self.drops.report(
                 Reader::Timer,
                 "",
                 &topic.name,
-                number,
-                Reason::TopicDeleted,
+                index,
+                DropReason::TopicDeleted,
                 waiting,
             );
         }
     }
 
-    /// Adds the number of records that still wait for their delivery time to `waiting`. Reads about `bytes_left` at most.
+    /// Adds the number of a partition's delayed records that still wait for their delivery time to `waiting`. Reads them from the log, about `bytes_left` at most, because the schedule knows only their offset ranges. Fails unless the schedule is loaded.
     fn count_waiting(
         &self,
         partition: &Arc<Partition>,
         bytes_left: &mut usize,
         waiting: &mut i64,
     ) -> Result<(), ScheduleError> {
-        let lane = self.lane(partition).ok_or(ScheduleError::Interrupted)?;
-        let timers = lane.schedule.lock().as_ref().map(|it| it.timers.clone());
+        let worker = self.worker_of(partition).ok_or(ScheduleError::Interrupted)?;
+        let timers = worker.schedule.lock().as_ref().map(|schedule| schedule.timers.clone());
         let timers = timers.ok_or(ScheduleError::Interrupted)?;
 
         // The schedule may not have read the newest records yet.
         let unread = timers.scanned()..partition.high_watermark();
-        let known = timers.ranges().map(|it| it.start..it.end.min(unread.start));
-        for range in known.chain([unread.clone()]).filter(|it| !it.is_empty()) {
-            walk_within(partition, range.clone(), bytes_left, |batch| {
+        let scanned_ranges = timers.ranges().map(|range| range.start..range.end.min(unread.start));
+        for range in scanned_ranges.chain([unread.clone()]).filter(|range| !range.is_empty()) {
+            for_each_hidden_batch_limited(partition, range.clone(), bytes_left, |batch| {
                 if !is_aborted(partition, &batch.header)? {
                     each_hidden(batch, |hidden| {
                         let Hidden::Waiting(timer, _) = hidden else { return };
-                        *waiting +=
-                            i64::from(range.contains(&timer.offset) && timers.is_waiting(timer));
+                        if range.contains(&timer.offset) && timers.is_waiting(timer) {
+                            *waiting += 1;
+                        }
                     })?;
                 }
                 Ok(())

@@ -1,8 +1,6 @@
-//! Half records, recalls and purges: what clients can ask of the schedule of a partition. A half record is a transactional message of
-//! RocketMQ, hidden until its producer commits it. A note is a hidden record that stores one such change in the log.
+//! Half records, recalls and purges: what clients can ask of the schedule of a partition. A half record is a transactional message of RocketMQ, hidden until its producer commits it. A change record is a hidden record that stores one such change in the log.
 //!
-//! Each operation decides and appends under the schedule's lock. It then waits until the replicas have
-//! everything that it saw, so no answer rests on a note that a failover can undo.
+//! Each operation decides and appends under the schedule's lock. It then waits until the replicas have everything that it saw, so no response rests on a change that a failover can undo.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,65 +11,68 @@ use coordinators::queue::{Cause, DeadLetterBatch, DeadRange};
 use records::{LeaderEpoch, Offset, Record, Timestamp};
 use replication::Partition;
 
-use super::lanes::Delays;
-use super::refusal::{PendingRefusal, unavailable};
-use super::schedule::{DelayedBacklog, Schedule};
-use super::walk;
+use super::error::{PendingRefusal, unavailable};
+use super::scan;
+use super::schedule::{DelaySchedule, DelayedBacklog};
+use super::workers::Delays;
 use replicas::append::acknowledged;
 use replicas::entries::Entry;
 
 /// One call returns at most this many half records to check, and stops at this many bytes.
-const CHECKS_AT_ONCE: usize = 64;
-const CHECK_BYTES: usize = 4 << 20;
+const CHECKS_PER_CALL_MAX: usize = 64;
+const CHECK_BYTES_MAX: usize = 4 << 20;
 
 /// How many of the newest open half records are compared with one that is sent again.
-const COMPARED_MAX: usize = 4_096;
+const DEDUPLICATION_WINDOW: usize = 4_096;
 
 /// The group name in the dead letter of a half record, which has no real group.
-const CHECKER: &str = "transaction-check";
+const HALF_RECORD_GROUP: &str = "transaction-check";
 
 /// A function that returns the user who sent a record, if a user did.
 pub(super) type OwnerOf = fn(&Record<'_>) -> Option<String>;
 
-/// The outcome of work on a schedule. It is final once the replicas have acknowledged the log up to `noted` in `epoch`.
-struct Decision<T> {
+/// The outcome of work on a schedule. It is final once the replicas have acknowledged the log up to `changes_end` in `epoch`.
+struct UncommittedOutcome<T> {
     outcome: Result<T, PendingRefusal>,
-    noted: Offset,
+    changes_end: Offset,
     epoch: LeaderEpoch,
 }
 
-/// Appends a note, and counts it against the per-user limit of `owner`.
-fn note_for(
-    schedule: &mut Schedule,
+/// Appends a change record that takes up memory in the schedule, such as for a new half record (an uncommitted transactional message) or a recall. Charges it to the per-user limit of `owner`, and returns its offset.
+///
+/// `owner_of` finds the users of earlier entries from their records.
+fn append_change_for_user(
+    schedule: &mut DelaySchedule,
     partition: &Arc<Partition>,
     owner: Option<String>,
     owner_of: OwnerOf,
-    note: Note,
+    change: Note,
     record: Option<&Record<'_>>,
 ) -> Result<Offset, PendingRefusal> {
     let owner = match owner {
-        Some(owner) if schedule.timers.pending.has_room_for(note) => owner,
-        _ => return schedule.note(note, record),
+        Some(owner) if schedule.timers.pending.has_room_for(change) => owner,
+        // Either there is no user to charge, or the partition's own limit is reached, which this call reports.
+        _ => return schedule.note(change, record),
     };
 
-    let owner_at = |origin| {
-        let entry = walk::entry(partition, origin).ok()??;
+    let owner_at = |original_offset| {
+        let entry = scan::read_entry(partition, original_offset).ok()??;
         owner_of(&entry.record())
     };
-    if !schedule.timers.pending.has_share_for(note, &owner, owner_at) {
+    if !schedule.timers.pending.has_share_for(change, &owner, owner_at) {
         return Err(PendingRefusal::NoShare);
     }
 
-    let offset = schedule.note(note, record)?;
-    schedule.timers.pending.charge(note, offset, &owner);
+    let offset = schedule.note(change, record)?;
+    schedule.timers.pending.charge(change, offset, &owner);
     Ok(offset)
 }
 
 impl Delays {
-    /// Stores the first record of `batch` as a half record, which stays hidden until [`Delays::end_half`]. Returns its offset.
+    /// Stores the first record of `batch` as a half record: a transactional message of RocketMQ, which stays hidden until [`Delays::end_half`] commits it. If it is still open at `first_check`, its producer is asked for the outcome. Returns its offset.
     ///
-    /// Pass `is_same` for a retry, whose record an earlier leader may have stored. If an open half record matches, its offset is
-    /// returned and nothing is appended.
+    /// Pass `is_same` for a retry, whose record an earlier leader may have stored. If an open half record matches, its offset is returned and nothing is appended.
+    #[deprecated = "RN:pub:9123038:prepare_half:append_half_record"]
     pub async fn prepare_half(
         &self,
         partition: &Arc<Partition>,
@@ -81,90 +82,111 @@ impl Delays {
         is_same: Option<impl Fn(&Record<'_>, &Record<'_>) -> bool + Send + 'static>,
     ) -> Result<Offset, PendingRefusal> {
         self.with_schedule(partition, move |schedule, partition| {
-            let entry = walk::unpack(&batch, Offset::ZERO).ok_or(PendingRefusal::NotWaiting)?;
+            let entry =
+                scan::extract_entry(&batch, Offset::ZERO).ok_or(PendingRefusal::NotWaiting)?;
             if let Some(is_same) = is_same {
-                for origin in schedule.timers.pending.newest_halves().take(COMPARED_MAX) {
-                    let open = walk::entry(partition, origin)?;
-                    if open.is_some_and(|it| is_same(&it.record(), &entry.record())) {
-                        return Ok(origin);
+                for offset in schedule.timers.pending.newest_halves().take(DEDUPLICATION_WINDOW) {
+                    let open_half = scan::read_entry(partition, offset)?;
+                    if open_half.is_some_and(|half| is_same(&half.record(), &entry.record())) {
+                        return Ok(offset);
                     }
                 }
             }
 
             let record = entry.record();
-            let note = Note::Half(first_check);
-            note_for(schedule, partition, owner_of(&record), owner_of, note, Some(&record))
+            let change = Note::Half(first_check);
+            append_change_for_user(
+                schedule,
+                partition,
+                owner_of(&record),
+                owner_of,
+                change,
+                Some(&record),
+            )
         })
         .await
     }
 
-    /// Commits, rolls back or quarantines the half record at `origin`, if `is_meant` recognizes it. A repeated request succeeds.
+    /// Commits, rolls back or dead-letters the half record (an uncommitted transactional message of RocketMQ) at `offset`. `is_requested_record` confirms that the record there is the one that the client means.
+    ///
+    /// A repeated request succeeds, but one with another outcome fails.
+    #[deprecated = "RN:pub:887765:end_half:end_half_record"]
     pub async fn end_half(
         &self,
         partition: &Arc<Partition>,
-        origin: Offset,
-        end: End,
-        is_meant: impl FnOnce(&Record<'_>) -> bool + Send + 'static,
+        offset: Offset,
+        outcome: End,
+        is_requested_record: impl FnOnce(&Record<'_>) -> bool + Send + 'static,
     ) -> Result<(), PendingRefusal> {
         self.with_schedule(partition, move |schedule, partition| {
-            let entry = walk::entry(partition, origin)?.filter(|it| is_meant(&it.record()));
+            let entry = scan::read_entry(partition, offset)?
+                .filter(|entry| is_requested_record(&entry.record()));
             let entry = entry.ok_or(PendingRefusal::NotWaiting)?;
             let pending = &schedule.timers.pending;
-            if pending.checks_of(origin).is_some() {
-                let copy = (end == End::Committed).then(|| entry.record());
-                return schedule.note(Note::Ended(origin, end), copy.as_ref()).map(drop);
+            let is_open = pending.checks_of(offset).is_some();
+            if is_open {
+                // A commit appends a copy that consumers can see.
+                let copy = (outcome == End::Committed).then(|| entry.record());
+                return schedule.note(Note::Ended(offset, outcome), copy.as_ref()).map(drop);
             }
 
-            match pending.end_of(origin).ok_or(PendingRefusal::NotWaiting)? {
-                earlier if earlier == end => Ok(()),
+            match pending.end_of(offset).ok_or(PendingRefusal::NotWaiting)? {
+                earlier if earlier == outcome => Ok(()),
                 earlier => Err(PendingRefusal::Ended(earlier)),
             }
         })
         .await
     }
 
-    /// Cancels a delayed record that is not due yet, if `is_meant` recognizes it.
+    /// Cancels a delayed record that is not due yet. `key` has its due time and its original offset, and `is_requested_record` confirms that the record there is the one that the client means.
+    ///
+    /// The recall counts against the per-user limit of `owner`. A repeated request succeeds.
     pub async fn recall(
         &self,
         partition: &Arc<Partition>,
         key: Key,
         owner: Option<String>,
         owner_of: OwnerOf,
-        is_meant: impl FnOnce(&Record<'_>) -> bool + Send + 'static,
+        is_requested_record: impl FnOnce(&Record<'_>) -> bool + Send + 'static,
     ) -> Result<(), PendingRefusal> {
         self.with_schedule(partition, move |schedule, partition| {
             if schedule.timers.pending.is_recalled(key) {
                 return Ok(());
             }
 
-            let is_there = match walk::entry(partition, key.origin)? {
+            let exists = match scan::read_entry(partition, key.origin)? {
                 Some(entry) => {
                     coordinators::delay::is_delayed_until(&entry.record(), key.due)
-                        && is_meant(&entry.record())
+                        && is_requested_record(&entry.record())
                 }
-                // Retention has moved the record, and only its key can identify it.
+                // The record may have been moved to the end of the log before its original was deleted. Then only its key can identify it.
                 None => {
                     let log_start = partition.log().map_err(unavailable)?.log_start();
                     (Offset::ZERO..log_start).contains(&key.origin)
                 }
             };
-            if !is_there || !schedule.timers.is_ahead(key, partition.now()) {
+            if !exists || !schedule.timers.is_ahead(key, partition.now()) {
                 return Err(PendingRefusal::NotWaiting);
             }
-            note_for(schedule, partition, owner, owner_of, Note::Recalled(key), None).map(drop)
+            append_change_for_user(schedule, partition, owner, owner_of, Note::Recalled(key), None)
+                .map(drop)
         })
         .await
     }
 
     /// Counts the delayed records that consumers cannot read yet. Does not wait for any replica.
+    #[deprecated = "RN:pub:4210131:waiting:delayed_backlog"]
     pub async fn waiting(
         &self,
         partition: &Arc<Partition>,
     ) -> Result<DelayedBacklog, PendingRefusal> {
-        self.decide(partition, |schedule, _| Ok(schedule.waiting()?)).await?.outcome
+        self.with_schedule_uncommitted(partition, |schedule, _| Ok(schedule.waiting()?))
+            .await?
+            .outcome
     }
 
     /// Discards all delayed records of a partition, and returns their count and size. Those that are due already become visible first.
+    #[deprecated = "RN:pub:2874125:discard:discard_delayed"]
     pub async fn discard(
         &self,
         partition: &Arc<Partition>,
@@ -172,46 +194,52 @@ impl Delays {
         self.with_schedule(partition, |schedule, _| Ok(schedule.discard()?)).await
     }
 
-    /// The partitions with half records that are due for a check.
+    /// The partitions with half records (uncommitted transactional messages) that are due for a check with their producer.
     #[must_use]
     pub fn partitions_to_check(&self) -> Vec<Arc<Partition>> {
         let now = self.replicas.node.env.clock.wall_ms();
-        let lanes = self.lanes.lock();
-        let due = lanes.values().filter(|it| it.lane.next_check.load(Ordering::Relaxed) <= now);
-        due.map(|running| running.lane.partition.clone()).collect()
+        let workers = self.workers.lock();
+        let due = workers
+            .values()
+            .filter(|handle| handle.worker.next_check_ms.load(Ordering::Relaxed) <= now);
+        due.map(|handle| handle.worker.partition.clone()).collect()
     }
 
-    /// Returns some half records that are due for a check with their producer, each with its number of checks so far. They are due
-    /// again at `next`.
+    /// Returns some half records (uncommitted transactional messages of RocketMQ) whose producer should now be asked for the outcome, each with its number of checks so far. They are due again at `next_check`.
     #[env::boxed]
+    #[deprecated = "RN:pub:4867786:halves_to_check:take_due_half_records"]
     pub async fn halves_to_check(
         &self,
         partition: &Arc<Partition>,
-        next: Timestamp,
+        next_check: Timestamp,
     ) -> Result<Vec<(Entry, i16)>, PendingRefusal> {
-        let now = partition.now().min(next.plus_ms(-1));
+        // Stays before `next_check`, or the loop would take the same record again.
+        let now = partition.now().min(next_check.plus_ms(-1));
         self.with_schedule(partition, move |schedule, partition| {
             let mut due = Vec::new();
             let mut bytes = 0;
-            while due.len() < CHECKS_AT_ONCE
-                && bytes < CHECK_BYTES
-                && let Some(Key { origin, .. }) =
-                    schedule.timers.pending.next_check().filter(|it| it.due <= now)
+            while due.len() < CHECKS_PER_CALL_MAX
+                && bytes < CHECK_BYTES_MAX
+                && let Some(Key { origin: offset, .. }) =
+                    schedule.timers.pending.next_check().filter(|key| key.due <= now)
             {
-                schedule.timers.pending.postpone(Key { due: next, origin });
-                match walk::entry(partition, origin) {
+                schedule.timers.pending.postpone(Key { due: next_check, origin: offset });
+                match scan::read_entry(partition, offset) {
                     Ok(Some(entry)) => {
                         bytes += entry.bytes.len();
-                        due.push((entry, schedule.timers.pending.checks_of(origin).unwrap_or(0)));
+                        due.push((entry, schedule.timers.pending.checks_of(offset).unwrap_or(0)));
                     }
-                    Ok(None) => drop(schedule.note(Note::Ended(origin, End::RolledBack), None)?),
+                    // The log no longer has the record, so it can never be committed.
+                    Ok(None) => {
+                        schedule.note(Note::Ended(offset, End::RolledBack), None)?;
+                    }
                     // The half record stays open, because another replica may have it intact.
                     Err(error) => {
                         let id = partition.id();
                         tracing::error!(
                             topic = %id.topic,
                             partition = id.index,
-                            %origin,
+                            origin = %offset,
                             %error,
                             "cannot read a half message; its check waits"
                         );
@@ -223,8 +251,9 @@ impl Delays {
         .await
     }
 
-    /// Stores that each of these half records was checked once more. Each key has the time of the record's next check.
+    /// Stores that the producer of each of these half records (uncommitted transactional messages) was asked for the outcome once more. Each key has the record's offset and the time of its next check.
     #[env::boxed]
+    #[deprecated = "RN:pub:9111066:count_checks:record_checks"]
     pub async fn count_checks(
         &self,
         partition: &Arc<Partition>,
@@ -236,13 +265,14 @@ impl Delays {
         .await
     }
 
-    /// Copies a half record to a dead-letter topic, and ends it once that topic has it.
+    /// Gives up on a half record (an uncommitted transactional message) whose producer has not resolved it after `check_count` checks. Copies it to the dead-letter topic `topic`, and ends it once that topic has it.
     #[env::boxed]
+    #[deprecated = "RN:pub:8395405:set_half_aside:dead_letter_half_record"]
     pub async fn set_half_aside(
         &self,
         partition: &Arc<Partition>,
         entry: &Entry,
-        checks: i16,
+        check_count: i16,
         topic: &str,
     ) -> Result<(), PendingRefusal> {
         let is_required = true;
@@ -250,57 +280,66 @@ impl Delays {
             self.replicas.dead_letter_topic(topic, is_required).await.map_err(unavailable)?;
         let id = partition.id();
         let offsets = entry.offset..entry.offset.next();
-        let dead = vec![DeadRange { offsets, deliveries: checks, cause: Cause::Unresolved }];
+        let dead_ranges =
+            vec![DeadRange { offsets, deliveries: check_count, cause: Cause::Unresolved }];
 
         // Without a size limit, because a dead letter that only refers to a hidden record would lose its content.
-        let mut letters = DeadLetterBatch::new(
-            (CHECKER.into(), id.topic.clone(), id.index),
-            dead,
+        let mut dead_letters = DeadLetterBatch::new(
+            (HALF_RECORD_GROUP.into(), id.topic.clone(), id.index),
+            dead_ranges,
             partition.stamp(),
             usize::MAX,
         );
 
-        letters.add(Some(&entry.record()));
-        let batch = letters.finish().0.build().map_err(unavailable)?;
+        dead_letters.add(Some(&entry.record()));
+        let batch = dead_letters.finish().0.build().map_err(unavailable)?;
+        // The ACLs that deny reading the source have to cover the copy before it exists.
         self.replicas.node.protect_copies(&id.topic, &topic.name).await.map_err(unavailable)?;
-        let earlier = replicas::EarlierLetters::Recent;
-        self.replicas.write_letters(&topic, 0, batch, earlier).await.map_err(unavailable)?;
+        // An earlier attempt may have written this dead letter, so the topic's leader looks for a duplicate.
+        let duplicates = replicas::EarlierLetters::Recent;
+        self.replicas.write_letters(&topic, 0, batch, duplicates).await.map_err(unavailable)?;
         self.end_half(partition, entry.offset, End::SetAside, |_| true).await
     }
 
-    /// Runs `work` on a partition's schedule, and waits until the replicas have every note that it has seen.
+    /// Runs `work` on a partition's schedule of delayed records. Then waits until the replicas have every change that it has seen or made, so that a failover cannot undo its outcome.
     async fn with_schedule<T: Send + 'static>(
         &self,
         partition: &Arc<Partition>,
-        work: impl FnOnce(&mut Schedule, &Arc<Partition>) -> Result<T, PendingRefusal> + Send + 'static,
+        work: impl FnOnce(&mut DelaySchedule, &Arc<Partition>) -> Result<T, PendingRefusal>
+        + Send
+        + 'static,
     ) -> Result<T, PendingRefusal> {
-        let Decision { outcome, noted, epoch } = self.decide(partition, work).await?;
-        acknowledged(partition, noted, epoch).await.map_err(unavailable)?;
+        let UncommittedOutcome { outcome, changes_end, epoch } =
+            self.with_schedule_uncommitted(partition, work).await?;
+        acknowledged(partition, changes_end, epoch).await.map_err(unavailable)?;
         outcome
     }
 
-    /// Runs `work` under the lock of a partition's schedule, on a thread that may read the disk. Waits for no replica.
-    async fn decide<T: Send + 'static>(
+    /// Runs `work` under the lock of a partition's schedule of delayed records, on a thread that may read the disk. Waits for no replica, but returns the offset that has to be acknowledged for the outcome to be final.
+    async fn with_schedule_uncommitted<T: Send + 'static>(
         &self,
         partition: &Arc<Partition>,
-        work: impl FnOnce(&mut Schedule, &Arc<Partition>) -> Result<T, PendingRefusal> + Send + 'static,
-    ) -> Result<Decision<T>, PendingRefusal> {
-        let lane = self.lane(partition).filter(|lane| lane.is_current());
-        let lane = lane.ok_or_else(|| unavailable("this node does not run them"))?;
+        work: impl FnOnce(&mut DelaySchedule, &Arc<Partition>) -> Result<T, PendingRefusal>
+        + Send
+        + 'static,
+    ) -> Result<UncommittedOutcome<T>, PendingRefusal> {
+        let worker = self.worker_of(partition).filter(|worker| worker.is_current());
+        let worker = worker.ok_or_else(|| unavailable("this node does not run them"))?;
         // A busy partition takes one thread, however many requests wait for it.
-        let permit = lane.requests.clone().lock_owned().await;
-        let epoch = lane.epoch;
-        let working = self.replicas.cold_reads.run(move || {
+        let permit = worker.request_lock.clone().lock_owned().await;
+        let epoch = worker.epoch;
+        let task = self.replicas.cold_reads.run(move || {
             let _permit = permit;
-            let mut slot = lane.schedule.lock();
+            let mut slot = worker.schedule.lock();
             let Some(schedule) = slot.as_mut() else {
-                lane.wanted.notify_one();
+                // The worker of an empty partition loads its schedule only on demand.
+                worker.wakeup.notify_one();
                 return Err(unavailable("they are being loaded"));
             };
-            let outcome = work(schedule, &lane.partition);
-            lane.publish(schedule);
-            Ok(Decision { outcome, noted: schedule.noted(), epoch })
+            let outcome = work(schedule, &worker.partition);
+            worker.update_next_check(schedule);
+            Ok(UncommittedOutcome { outcome, changes_end: schedule.noted(), epoch })
         });
-        working.await.map_err(unavailable)?
+        task.await.map_err(unavailable)?
     }
 }

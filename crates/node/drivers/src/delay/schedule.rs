@@ -1,8 +1,6 @@
-//! Drives the timers of one partition in one leader epoch: finds the delayed records in the log, and appends them again when due. A
-//! mark is a hidden record that says which timers have fired.
+//! Drives the timers of one partition in one leader epoch: finds the delayed records in the log, and appends them again when due. A checkpoint is a hidden record that says which timers have fired.
 //!
-//! Timers count once they are below the last stable offset. Marks count as soon as they are in the log,
-//! because a leader never truncates its own. Records may be deleted only once their marks are acknowledged.
+//! Timers count once they are below the last stable offset. Checkpoints count as soon as they are in the log, because a leader never truncates its own. Records may be deleted only once their checkpoints are acknowledged.
 //!
 //! Everything here may wait for the disk.
 
@@ -18,14 +16,14 @@ use replicas::Node;
 use replication::{AppendRefusal, Partition};
 use security::Author;
 
-use super::refusal::{PendingRefusal, ScheduleError};
-use super::walk;
+use super::error::{PendingRefusal, ScheduleError};
+use super::scan;
 
-/// The most bytes of records that one call of `round` holds in memory.
-const ROUND_BYTES: usize = 8 << 20;
+/// The most bytes of records that one call of `reappend_records` holds in memory.
+const REAPPEND_BYTES_MAX: usize = 8 << 20;
 
 /// The growth of the log after which a snapshot is written. A new leader reads about that much twice.
-const SNAPSHOT_EACH_BYTES: usize = 8 << 20;
+const SNAPSHOT_INTERVAL_BYTES: usize = 8 << 20;
 
 /// Waiting records of up to this total size are moved to the end of the log, however little space that frees.
 const SMALL_MOVE_BYTES: u64 = 1 << 20;
@@ -41,23 +39,25 @@ pub struct DelayedBacklog {
 
 /// The timers of a partition, and how far they match its log.
 #[derive(Debug)]
-pub(super) struct Schedule {
+pub(super) struct DelaySchedule {
     partition: Arc<Partition>,
     epoch: LeaderEpoch,
     pub timers: Timers,
-    /// Counts the delayed records that were found or appended again. The lane resets it.
+    /// Counts the delayed records that were found or appended again. The worker resets it.
+    #[deprecated = "RN:pub:5760037:handled:handled_count"]
     pub handled: usize,
-    /// All marks that the timers know are below this offset.
-    marked: Offset,
+    /// All checkpoints that the timers know are below this offset.
+    checkpoints_end: Offset,
     /// The number of records that were appended again, and that the replicas have not acknowledged yet.
     in_flight: usize,
-    floor: Offset,
-    /// All notes are below this offset.
-    noted: Offset,
+    /// No delayed record waits below this offset, whichever replica leads next.
+    first_delayed_offset: Offset,
+    /// All change records, which are about half records and recalls, are below this offset.
+    changes_end: Offset,
     /// No half record is open below this offset, whichever replica leads next.
-    half_floor: Offset,
-    /// The next `half_floor`, and the offset that has to be acknowledged first.
-    next_half_floor: (Offset, Offset),
+    first_half_offset: Offset,
+    /// The next `first_half_offset`, and the offset that has to be acknowledged first.
+    next_first_half_offset: (Offset, Offset),
     /// An upload waits for everything below this offset.
     move_below: Offset,
     bytes_since_snapshot: usize,
@@ -65,8 +65,8 @@ pub(super) struct Schedule {
     snapshot: Option<(Timers, Offset)>,
 }
 
-/// Finds the last snapshot among `offsets`, with its offset. Calls `visit` for the other hidden records from at least there on.
-fn last_snapshot(
+/// Finds the last snapshot of the delivery timers among `offsets` of a log. Returns the restored timers, and the snapshot's offset. Calls `visit` for the broker's other hidden records from at least there on, in no fixed order.
+fn find_last_snapshot(
     partition: &Arc<Partition>,
     offsets: std::ops::Range<Offset>,
     mut visit: impl FnMut(Hidden<'_>),
@@ -77,9 +77,12 @@ fn last_snapshot(
     let mut width = 16_i64;
     while to > offsets.start && restored.is_none() {
         let from = (to - width).max(offsets.start);
-        walk::notes(partition, from..to, |hidden| match hidden {
-            Hidden::Snapshot(bytes, at) => {
-                restored = Timers::restore(bytes, at).map(|it| (it, at)).or(restored.take());
+        scan::for_each_broker_record(partition, from..to, |hidden| match hidden {
+            Hidden::Snapshot(bytes, offset) => {
+                // An unreadable snapshot leaves the one before it in force.
+                restored = Timers::restore(bytes, offset)
+                    .map(|timers| (timers, offset))
+                    .or(restored.take());
             }
             other => visit(other),
         })?;
@@ -89,8 +92,8 @@ fn last_snapshot(
     Ok(restored)
 }
 
-/// The offsets that a snapshot has scanned, and at which no record waits.
-fn gaps_of(timers: &Timers) -> Vec<std::ops::Range<Offset>> {
+/// The offset ranges that `timers` has scanned, and that have neither a waiting delayed record nor an open half record (an uncommitted transactional message).
+fn unneeded_ranges_of(timers: &Timers) -> Vec<std::ops::Range<Offset>> {
     let halves = timers.pending.newest_halves().map(|offset| offset..offset.next());
     let waiting =
         log::OffsetSet::from_iter(timers.ranges().filter(|range| !range.is_empty()).chain(halves));
@@ -98,45 +101,51 @@ fn gaps_of(timers: &Timers) -> Vec<std::ops::Range<Offset>> {
     if scanned.is_empty() { Vec::new() } else { waiting.gaps(&scanned).collect() }
 }
 
-impl Schedule {
-    /// Rebuilds the schedule by reading the log from its last snapshot on.
-    pub fn load(partition: Arc<Partition>, epoch: LeaderEpoch) -> Result<Schedule, ScheduleError> {
+impl DelaySchedule {
+    /// Rebuilds a partition's schedule of delayed records, by reading the log from the last snapshot of its timers on.
+    ///
+    /// Besides delayed records and snapshots, the log has two kinds of hidden records: checkpoints, which say which timers have fired, and changes, which concern RocketMQ's transactional messages and recalls.
+    pub fn load(
+        partition: Arc<Partition>,
+        epoch: LeaderEpoch,
+    ) -> Result<DelaySchedule, ScheduleError> {
         let log = partition.log()?;
         let start = log.log_start();
         let end = log.log_end();
-        let mut marks = Timers::default();
-        marks.mark(Mark::all_below(start));
+        let mut checkpoints = Timers::default();
+        // Deleted records count as delivered.
+        checkpoints.mark(Mark::all_below(start));
 
-        let mut has_notes = false;
-        let restored = last_snapshot(&partition, start..end, |hidden| match hidden {
-            Hidden::Mark(mark) => marks.mark(mark),
-            Hidden::Note(..) => has_notes = true,
+        let mut has_changes = false;
+        let restored = find_last_snapshot(&partition, start..end, |hidden| match hidden {
+            Hidden::Mark(checkpoint) => checkpoints.mark(checkpoint),
+            Hidden::Note(..) => has_changes = true,
             Hidden::Snapshot(..) | Hidden::Waiting(..) => {}
         })?;
 
         let snapshot = restored.as_ref().map(|(timers, _)| (timers.clone(), end));
-        let (mut timers, since) = restored.unwrap_or((Timers::default(), start));
-        if has_notes {
-            // Unlike marks, notes have to be applied in order.
-            walk::notes(&partition, since..end, |hidden| {
-                if let Hidden::Note(note, offset) = hidden {
-                    timers.pending.apply(note, offset);
+        let (mut timers, snapshot_offset) = restored.unwrap_or((Timers::default(), start));
+        if has_changes {
+            // Unlike checkpoints, changes have to be applied in order, which takes a second pass.
+            scan::for_each_broker_record(&partition, snapshot_offset..end, |hidden| {
+                if let Hidden::Note(change, offset) = hidden {
+                    timers.pending.apply(change, offset);
                 }
             })?;
         }
 
-        timers.adopt_marks(&marks);
-        let mut schedule = Schedule {
+        timers.adopt_marks(&checkpoints);
+        let mut schedule = DelaySchedule {
             partition,
             epoch,
             timers,
             handled: 0,
-            marked: end,
+            checkpoints_end: end,
             in_flight: 0,
-            floor: start,
-            noted: end,
-            half_floor: start,
-            next_half_floor: (start, end),
+            first_delayed_offset: start,
+            changes_end: end,
+            first_half_offset: start,
+            next_first_half_offset: (start, end),
             move_below: start,
             bytes_since_snapshot: 0,
             snapshot,
@@ -146,56 +155,64 @@ impl Schedule {
     }
 
     /// The offset below which no record waits any more, whichever replica leads next.
+    #[deprecated = "RN:pub:669854:floor:first_waiting_offset"]
     pub fn floor(&self) -> Offset {
-        self.floor.min(self.half_floor)
+        self.first_delayed_offset.min(self.first_half_offset)
     }
 
-    /// The offsets that no leader will read again: a new one begins at the last snapshot, and goes back only for its waiting records.
+    /// The offset ranges that no leader will read again for delayed delivery. A new one begins at the last snapshot of the timers, and goes back only for the records that waited then.
+    ///
+    /// Empty until that snapshot is acknowledged.
+    #[deprecated = "RN:pub:8331923:gaps:unneeded_ranges"]
     pub fn gaps(&self) -> Vec<std::ops::Range<Offset>> {
         let acknowledged = self
             .snapshot
             .as_ref()
             .filter(|(_, end)| self.partition.outcome(*end, self.epoch) == Some(Ok(())));
-        acknowledged.map_or_else(Vec::new, |(timers, _)| gaps_of(timers))
+        acknowledged.map_or_else(Vec::new, |(timers, _)| unneeded_ranges_of(timers))
     }
 
-    /// Like [`Schedule::gaps`], for a mirror, which has only the snapshots of its source.
+    /// The offset ranges of a mirrored partition that delayed delivery does not need. A mirror runs no timers, so this goes by the last snapshot of them that it has copied from its source.
+    #[deprecated = "RN:pub:5064088:gaps_of_mirror:unneeded_ranges_of_mirror"]
     pub fn gaps_of_mirror(
         partition: &Arc<Partition>,
         start: Offset,
     ) -> Result<Vec<std::ops::Range<Offset>>, ScheduleError> {
-        let restored = last_snapshot(partition, start..partition.high_watermark(), |_| {})?;
-        Ok(restored.map_or_else(Vec::new, |(timers, _)| gaps_of(&timers)))
+        let restored = find_last_snapshot(partition, start..partition.high_watermark(), |_| {})?;
+        Ok(restored.map_or_else(Vec::new, |(timers, _)| unneeded_ranges_of(&timers)))
     }
 
-    /// Makes the next step write a snapshot, if waiting records keep other records below `end`. Returns whether it will.
+    /// Makes the next step write a snapshot of the timers, if that may let records below `end` be deleted: a waiting record holds the log start back, and the last snapshot does not cover them. Returns whether it will.
     pub fn plan_snapshot(&mut self, end: Offset) -> bool {
-        let covered = self.snapshot.as_ref().map_or(Offset::ZERO, |(timers, _)| timers.scanned());
-        let is_worth_it = self.floor() < end && covered < end.min(self.timers.scanned());
+        let snapshot_end =
+            self.snapshot.as_ref().map_or(Offset::ZERO, |(timers, _)| timers.scanned());
+        let is_worth_it = self.floor() < end && snapshot_end < end.min(self.timers.scanned());
         if is_worth_it {
-            self.bytes_since_snapshot = SNAPSHOT_EACH_BYTES;
+            self.bytes_since_snapshot = SNAPSHOT_INTERVAL_BYTES;
         }
         is_worth_it
     }
 
-    /// All notes are below this offset.
+    /// All change records are below this offset.
+    #[deprecated = "RN:pub:2083565:noted:changes_end"]
     pub fn noted(&self) -> Offset {
-        self.noted
+        self.changes_end
     }
 
-    /// Appends a note and applies it. Returns its offset.
+    /// Appends a hidden record that stores a change to a half record (an uncommitted transactional message) or a recall, and applies it to the timers. `record` is the message that goes with it, if any. Returns its offset.
+    #[deprecated = "RN:pub:1441121:note:append_change"]
     pub fn note(
         &mut self,
-        note: Note,
+        change: Note,
         record: Option<&Record<'_>>,
     ) -> Result<Offset, PendingRefusal> {
-        let Schedule { partition, timers, .. } = self;
-        if !timers.pending.has_room_for(note) {
+        let DelaySchedule { partition, timers, .. } = self;
+        if !timers.pending.has_room_for(change) {
             return Err(PendingRefusal::Full);
         }
 
-        let batch = note_batch(note, record, partition.stamp()).map_err(ScheduleError::from)?;
-        let appended = match note {
+        let batch = note_batch(change, record, partition.stamp()).map_err(ScheduleError::from)?;
+        let appended = match change {
             // The limits of the topic and the disk apply to new records.
             Note::Half(_) => partition.append(&batch, Origin::Client, partition.min_in_sync())?,
             _ => partition.append_delayed(&batch, self.epoch)?,
@@ -204,71 +221,78 @@ impl Schedule {
             return Err(AppendRefusal::NotLeader.into());
         }
 
-        timers.pending.apply(note, appended.info.first);
-        self.noted = appended.acknowledged_at;
+        timers.pending.apply(change, appended.info.first);
+        self.changes_end = appended.acknowledged_at;
         Ok(appended.info.first)
     }
 
-    /// Adds the timers of newly appended records, and advances the floors. Returns whether all marks are acknowledged.
+    /// Adds timers for the delayed records up to the last stable offset, and advances the offsets below which no record waits any more.
+    ///
+    /// Returns whether the replicas have acknowledged all checkpoints, which are the hidden records that say which timers have fired.
     pub fn catch_up(&mut self) -> Result<bool, ScheduleError> {
-        let Schedule { partition, timers, handled, .. } = self;
-        let is_acknowledged = partition.outcome(self.marked, self.epoch) == Some(Ok(()));
-        let stable = partition.log()?.last_stable(partition.high_watermark());
-        let unread = timers.scanned()..stable;
-        self.bytes_since_snapshot += walk::timers(partition, unread, |timer, _, batch| {
-            timers.add(timer, batch.base_offset);
-            *handled += 1;
-        })?;
-        timers.scanned_to(stable);
+        let DelaySchedule { partition, timers, handled: handled_count, .. } = self;
+        let is_acknowledged = partition.outcome(self.checkpoints_end, self.epoch) == Some(Ok(()));
+        let last_stable = partition.log()?.last_stable(partition.high_watermark());
+        let unread = timers.scanned()..last_stable;
+        self.bytes_since_snapshot +=
+            scan::for_each_delayed_record(partition, unread, |timer, _, batch| {
+                timers.add(timer, batch.base_offset);
+                *handled_count += 1;
+            })?;
+        timers.scanned_to(last_stable);
         if is_acknowledged {
-            self.floor = timers.floor();
+            self.first_delayed_offset = timers.floor();
             self.in_flight = 0;
         }
-        if stable >= self.marked {
+        // Only now have all moved copies of recalled records been scanned.
+        if last_stable >= self.checkpoints_end {
             timers.forget_recalls();
         }
 
-        // Under load the latest note is never acknowledged, so the floor follows one step behind.
-        let latest = (timers.pending.floor().unwrap_or(stable).min(stable), self.noted);
-        for (floor, noted) in [self.next_half_floor, latest] {
-            if partition.outcome(noted, self.epoch) == Some(Ok(())) {
-                self.half_floor = floor;
-                self.next_half_floor = latest;
+        // The offset of the first open half record (uncommitted transactional message) counts only once the changes that led to it are acknowledged. Under load the latest change never is, so the previous value is tried too.
+        let latest =
+            (timers.pending.floor().unwrap_or(last_stable).min(last_stable), self.changes_end);
+        for (first_half, changes_end) in [self.next_first_half_offset, latest] {
+            if partition.outcome(changes_end, self.epoch) == Some(Ok(())) {
+                self.first_half_offset = first_half;
+                self.next_first_half_offset = latest;
             }
         }
         Ok(is_acknowledged)
     }
 
-    /// The delayed records that consumers cannot read yet.
+    /// Counts the delayed records that consumers cannot read yet, including those whose delivery is not acknowledged, and estimates their size.
+    #[deprecated = "RN:pub:3165720:waiting:backlog"]
     pub fn waiting(&mut self) -> Result<DelayedBacklog, ScheduleError> {
         self.catch_up()?;
         let count = self.timers.count(|range, visit| {
-            walk::timers(&self.partition, range, |timer, _, _| visit(timer)).map(drop)
+            scan::for_each_delayed_record(&self.partition, range, |timer, _, _| visit(timer))
+                .map(drop)
         })?;
         let bytes = self.timers.bytes_below(Offset::MAX).try_into().unwrap_or(i64::MAX);
         Ok(DelayedBacklog { count: count + i64::try_from(self.in_flight).unwrap_or(0), bytes })
     }
 
-    /// Discards all delayed records that are not due yet, and returns their count and size.
+    /// Discards all delayed records that are not due yet, by appending a checkpoint that says that they are done. Returns their count and size.
     pub fn discard(&mut self) -> Result<DelayedBacklog, ScheduleError> {
-        let mut waiting = self.waiting()?;
-        waiting.count -= i64::try_from(self.in_flight).unwrap_or(0);
-        if waiting.count > 0 {
-            let mark = Mark::all_below(self.timers.scanned());
-            self.append(&mark_batch(mark, self.partition.now())?)?;
-            self.timers.mark(mark);
+        let mut backlog = self.waiting()?;
+        // Records whose delivery is under way are not discarded.
+        backlog.count -= i64::try_from(self.in_flight).unwrap_or(0);
+        if backlog.count > 0 {
+            let checkpoint = Mark::all_below(self.timers.scanned());
+            self.append_checkpoint_batch(&mark_batch(checkpoint, self.partition.now())?)?;
+            self.timers.mark(checkpoint);
         }
-        self.noted = self.noted.max(self.marked);
-        Ok(waiting)
+        // The response then waits until the checkpoint is acknowledged.
+        self.changes_end = self.changes_end.max(self.checkpoints_end);
+        Ok(backlog)
     }
 
-    /// Decides whether to move the waiting records below `end` to the end of the log, so that `bytes` can be uploaded. Returns
-    /// whether the next steps move records.
+    /// Decides whether to move the waiting delayed records below `end` to the end of the log, so that the `blocked_bytes` behind them can be uploaded to tiered storage. Returns whether the next steps move records.
     ///
-    /// A move has to free twice what it copies. Otherwise a log full of waiting records would be copied in
-    /// every round of uploads.
-    pub fn plan_move(&mut self, end: Offset, bytes: u64) -> bool {
-        if self.timers.bytes_below(end) <= SMALL_MOVE_BYTES.max(bytes / 2) {
+    /// A move has to free twice what it copies. Otherwise a log full of waiting records would be copied again for every upload.
+    pub fn plan_move(&mut self, end: Offset, blocked_bytes: u64) -> bool {
+        if self.timers.bytes_below(end) <= SMALL_MOVE_BYTES.max(blocked_bytes / 2) {
             self.move_below = self.move_below.max(end.min(self.timers.scanned()));
         }
         self.has_to_move()
@@ -278,8 +302,9 @@ impl Schedule {
         self.timers.floor() < self.move_below
     }
 
-    /// Delivers some of the records that are due, and moves some that block an upload. Returns when to call again if the high watermark
-    /// does not move before.
+    /// Delivers some of the delayed records that are due, and moves some that block an upload to the end of the log. Also writes a snapshot of the timers when enough was scanned.
+    ///
+    /// Returns when to call again if the high watermark does not move before. `None` means only when it moves.
     pub fn step(
         &mut self,
         node: &Node,
@@ -290,58 +315,60 @@ impl Schedule {
             return Ok(None);
         }
 
-        let marked = self.marked;
-        if self.bytes_since_snapshot >= env::scheduler::limit(SNAPSHOT_EACH_BYTES, 2 << 10) {
-            self.append(&snapshot_batch(&self.timers, now)?)?;
-            self.snapshot = Some((self.timers.clone(), self.marked));
+        let checkpoints_end_before = self.checkpoints_end;
+        // A simulation may choose the tiny limit.
+        if self.bytes_since_snapshot >= env::scheduler::limit(SNAPSHOT_INTERVAL_BYTES, 2 << 10) {
+            self.append_checkpoint_batch(&snapshot_batch(&self.timers, now)?)?;
+            self.snapshot = Some((self.timers.clone(), self.checkpoints_end));
             self.bytes_since_snapshot = 0;
         }
 
-        self.round(node, Purpose::Fire(now))?;
+        self.reappend_records(node, Purpose::Fire(now))?;
         if self.has_to_move() {
-            self.round(node, Purpose::Move(self.move_below))?;
+            self.reappend_records(node, Purpose::Move(self.move_below))?;
         }
-        if self.marked != marked {
+        if self.checkpoints_end != checkpoints_end_before {
+            // Something was appended, and its acknowledgement will move the high watermark.
             return Ok(None);
         }
 
-        // The rounds may have dropped spans of an old snapshot.
-        self.floor = self.timers.floor();
+        // The passes above may have dropped offset ranges of an old snapshot in which nothing waits any more.
+        self.first_delayed_offset = self.timers.floor();
         Ok(self.timers.next_due())
     }
 
-    /// Reads up to `ROUND_BYTES` of the records that `purpose` selects, and appends them again: to deliver them, or to move them.
-    fn round(&mut self, node: &Node, purpose: Purpose) -> Result<(), ScheduleError> {
-        let mut round = Round::new(&mut self.timers, purpose, ROUND_BYTES);
+    /// Reads up to `REAPPEND_BYTES_MAX` of the delayed records that `action` selects, and appends them again: as visible copies if they are due, or still hidden in order to move them to the end of the log.
+    fn reappend_records(&mut self, node: &Node, action: Purpose) -> Result<(), ScheduleError> {
+        let mut selection = Round::new(&mut self.timers, action, REAPPEND_BYTES_MAX);
         let id = self.partition.id();
         let topic_partition = (&*id.topic, id.index);
-        while let Some(range) = round.next_range() {
-            walk::timers(&self.partition, range, |timer, record, batch| {
-                if round.is_recalled(timer) {
-                    round.offer(timer, || (Content::RECALLED, 0));
+        while let Some(range) = selection.next_range() {
+            scan::for_each_delayed_record(&self.partition, range, |timer, record, batch| {
+                if selection.is_recalled(timer) {
+                    // A recalled record gets no copy, but its timer still has to be checkpointed.
+                    selection.offer(timer, || (Content::RECALLED, 0));
                 } else {
-                    round
+                    selection
                         .offer(timer, || Content::of(record, batch, topic_partition, timer.offset));
                 }
             })?;
         }
 
-        let mut taken = round.finish();
-        if let Purpose::Fire(now) = purpose {
-            self.postpone_denied(node, &mut taken, now);
+        let mut selected = selection.finish();
+        if let Purpose::Fire(now) = action {
+            self.postpone_denied(node, &mut selected, now);
         }
 
-        self.handled += taken.len();
-        self.in_flight += taken.len();
-        let mut remaining = taken.as_slice();
-        while let Some(batch) = next_batch(&mut remaining, purpose, self.partition.stamp()) {
-            self.append(&batch?)?;
+        self.handled += selected.len();
+        self.in_flight += selected.len();
+        let mut remaining = selected.as_slice();
+        while let Some(batch) = next_batch(&mut remaining, action, self.partition.stamp()) {
+            self.append_checkpoint_batch(&batch?)?;
         }
         Ok(())
     }
 
-    /// Makes the due records wait again whose authors are denied writing them by now. They were
-    /// acknowledged, so they are kept until the denial is removed.
+    /// Postpones each due record whose producer an ACL now denies writing to the topic. Such a record was acknowledged, so it is kept until the denial is removed. Reports the last such denial to operators.
     fn postpone_denied(&self, node: &Node, due: &mut [SelectedTimer<Content>], now: Timestamp) {
         let config = node.config();
         let image = node.image();
@@ -363,8 +390,9 @@ impl Schedule {
         }
     }
 
-    fn append(&mut self, batch: &[u8]) -> Result<(), ScheduleError> {
-        self.marked = self.partition.append_delayed(batch, self.epoch)?.acknowledged_at;
+    /// Appends a batch with a checkpoint or a snapshot, and remembers the offset that has to be acknowledged.
+    fn append_checkpoint_batch(&mut self, batch: &[u8]) -> Result<(), ScheduleError> {
+        self.checkpoints_end = self.partition.append_delayed(batch, self.epoch)?.acknowledged_at;
         Ok(())
     }
 }

@@ -10,8 +10,9 @@ use uuid::Uuid;
 
 use config::{BrokerConfig, GroupSettingsTable, Migration};
 
-use crate::positions::{last_loss, last_state_recovery};
+use crate::elections::{last_truncation_epoch, share_state_election_epoch};
 
+/// The group coordinator's view of the cluster's metadata and settings.
 #[derive(Debug)]
 pub struct GroupCluster {
     pub(super) quorum: Quorum,
@@ -38,35 +39,36 @@ impl Cluster for GroupCluster {
     }
 
     fn topics(&self) -> Arc<dyn Topics> {
-        Arc::new(Snapshot(self.quorum.image()))
+        Arc::new(ImageTopics(self.quorum.image()))
     }
 
+    /// The settings that apply to a group of the given protocol: its timeouts, its size limit, its assignors, and whether it may convert from or to the classic protocol.
     fn rules(&self, group_id: &str, kind: Kind) -> Rules {
         let settings = self.settings.of(group_id);
-        let (members, initial_delay) = match kind {
+        let (member_settings, initial_delay) = match kind {
             Kind::Consumer => (settings.consumer, Duration::ZERO),
             Kind::Share => (settings.share, Duration::ZERO),
             Kind::Streams => (settings.streams, settings.tasks.initial_rebalance_delay),
         };
-        let count = |count: u32| usize::try_from(count).unwrap_or(usize::MAX);
+        let to_usize = |value: u32| usize::try_from(value).unwrap_or(usize::MAX);
         Rules {
-            session_timeout: members.session_timeout,
-            heartbeat_interval: members.heartbeat_interval,
-            assignment_interval: members.assignment_interval,
+            session_timeout: member_settings.session_timeout,
+            heartbeat_interval: member_settings.heartbeat_interval,
+            assignment_interval: member_settings.assignment_interval,
             initial_delay,
-            size_max: count(members.size_max),
+            size_max: to_usize(member_settings.size_max),
             assignors: self.assignors.clone(),
             upgrades: self.migration.upgrade,
             downgrades: self.migration.downgrade,
-            standby_replicas: count(settings.tasks.standby_replicas),
+            standby_replicas: to_usize(settings.tasks.standby_replicas),
         }
     }
 }
 
 #[derive(Debug)]
-struct Snapshot(Arc<Image>);
+struct ImageTopics(Arc<Image>);
 
-impl Topics for Snapshot {
+impl Topics for ImageTopics {
     fn version(&self) -> u64 {
         self.0.version()
     }
@@ -78,7 +80,7 @@ impl Topics for Snapshot {
     }
 
     fn is_mirrored(&self, topic: &str) -> bool {
-        self.0.topic(topic).is_some_and(|it| it.mirror.is_some())
+        self.0.topic(topic).is_some_and(|topic| topic.mirror.is_some())
     }
 
     fn name(&self, id: [u8; 16]) -> Option<Arc<str>> {
@@ -90,11 +92,13 @@ impl Topics for Snapshot {
     }
 
     fn last_recovery(&self, topic: &str, partition: i32) -> LeaderEpoch {
-        self.0.topic(topic).map_or(LeaderEpoch::ZERO, |it| last_loss(&self.0, it.id, partition))
+        self.0
+            .topic(topic)
+            .map_or(LeaderEpoch::ZERO, |topic| last_truncation_epoch(&self.0, topic.id, partition))
     }
 
     fn last_state_recovery(&self, group: &str) -> LeaderEpoch {
-        last_state_recovery(&self.0, group)
+        share_state_election_epoch(&self.0, group)
     }
 
     /// Leaves out the broker's own topics, as clients do that match a pattern themselves.

@@ -1,8 +1,7 @@
 //! Rewinds committed offsets that point into records which a recovery has discarded. Also tells whether a share group is older than a
 //! recovery.
 //!
-//! Many clients commit no leader epoch, or do not ask where it ended when they resume (KIP-320). So the shard notes the
-//! partition's epoch with each commit, and the coordinator asks before it answers with the offset.
+//! Many clients commit no leader epoch, or do not ask where it ended when they resume (KIP-320). So the shard stores the partition's epoch with each commit, and the coordinator asks before it returns the offset.
 
 use coordinators::{CommittedOffset, FetchedPartition, FetchedTopic, GroupError, ShareChange};
 use metadata::{Image, TopicId};
@@ -10,63 +9,80 @@ use records::LeaderEpoch;
 use replicas::positions::{LogPosition, Validation};
 
 use super::{Groups, OFFSETS_TOPIC};
-use crate::positions::{last_loss, last_state_recovery, shard_of};
-use crate::requests::{ANSWER_WITHIN, UsedBefore};
+use crate::elections::{coordinator_partition, last_truncation_epoch, share_state_election_epoch};
+use crate::requests::{NODE_TIMEOUT, UsedBeforeRecovery};
+
+/// Which offsets an OffsetFetch request asks for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum FetchScope {
+    /// It names its partitions, as a consumer does that resumes from the response.
+    NamedPartitions,
+    /// All offsets of the group, as an admin tool asks for.
+    AllOffsets,
+}
 
 impl Groups {
-    /// Lowers each fetched offset to the end of the epoch in which it was committed, if its partition has lost records since.
-    /// `is_listed` says that the request names its partitions, as a consumer does that resumes from the answer. Such a request fails
-    /// until the leaders have answered, and its corrections are stored. A request for all offsets stores nothing.
+    /// Corrects the response to an OffsetFetch after an unclean election. If a partition has lost records since an offset was committed, lowers the offset to the end of the leader epoch of that commit.
+    ///
+    /// A request that names its partitions comes from a consumer that will resume there. It fails with a retriable error until the leaders have responded, and its corrections are stored. A request for all offsets stores nothing.
     #[env::boxed]
-    pub(super) async fn correct(
+    pub(super) async fn rewind_truncated_offsets(
         &self,
         group: &str,
         mut topics: Vec<FetchedTopic>,
-        is_listed: bool,
+        scope: FetchScope,
     ) -> Result<Vec<FetchedTopic>, GroupError> {
         let Groups { coordinator, replicas } = self;
         let image = replicas.node.image();
-        let mut doubted = Vec::new();
+        let mut suspect_positions = Vec::new();
         for FetchedTopic { topic, partitions, .. } in &topics {
-            doubted.extend(partitions.iter().filter_map(|it| doubted_position(&image, topic, it)));
+            suspect_positions.extend(
+                partitions
+                    .iter()
+                    .filter_map(|fetched| position_to_validate(&image, topic, fetched)),
+            );
         }
-        if doubted.is_empty() {
+        if suspect_positions.is_empty() {
             return Ok(topics);
         }
 
-        let mut validations = replicas.validate(&doubted).await.into_iter();
-        let shard =
-            coordinator.shard_of(group).filter(|it| is_listed && !it.partition().lacks_replicas());
+        let mut validations = replicas.validate(&suspect_positions).await.into_iter();
+        let is_for_consumer = scope == FetchScope::NamedPartitions;
+        // With too few replicas, storing a correction would fail and force a reload of the groups.
+        let shard = coordinator
+            .shard_of(group)
+            .filter(|shard| is_for_consumer && !shard.partition().lacks_replicas());
         for FetchedTopic { topic, partitions, .. } in &mut topics {
             for fetched in partitions {
-                let Some(LogPosition { topic: id, partition: number, .. }) =
-                    doubted_position(&image, topic, fetched)
+                let Some(LogPosition { topic: topic_id, partition: index, .. }) =
+                    position_to_validate(&image, topic, fetched)
                 else {
                     continue;
                 };
-                let valid = validations.next().and_then(Validation::position);
+                // `validations` has one entry for each suspect offset, in the same order.
+                let valid_position = validations.next().and_then(Validation::position);
                 let Some(stored) = &mut fetched.offset else { continue };
-                let Some(LogPosition { offset: end, .. }) = valid else {
-                    if is_listed {
+                let Some(LogPosition { offset: valid_offset, .. }) = valid_position else {
+                    if is_for_consumer {
                         return Err(GroupError::CoordinatorLoadInProgress);
                     }
                     continue;
                 };
 
                 let corrected = CommittedOffset {
-                    offset: end,
-                    leader_epoch: if end < stored.offset {
+                    offset: valid_offset,
+                    leader_epoch: if valid_offset < stored.offset {
                         LeaderEpoch::NONE
                     } else {
                         stored.leader_epoch
                     },
-                    committed_in: last_loss(&image, id, number),
+                    committed_in: last_truncation_epoch(&image, topic_id, index),
                     ..stored.clone()
                 };
 
                 if let Some(shard) = &shard {
                     coordinator.change(shard, |machine, _, _| {
-                        machine.correct_offset(group, topic, number, stored, &corrected).into()
+                        machine.correct_offset(group, topic, index, stored, &corrected).into()
                     });
                 }
                 *stored = corrected;
@@ -75,7 +91,7 @@ impl Groups {
         Ok(topics)
     }
 
-    /// Whether a share group used a topic before the last recovery of its queue state. Asks the group's coordinator.
+    /// Whether a share group already used a topic before the last unclean election of its partition of `__share_group_state`, which may have lost its progress. Asks the group's coordinator.
     pub(crate) async fn used_before_recovery(
         &self,
         group: &str,
@@ -83,40 +99,48 @@ impl Groups {
     ) -> Result<bool, String> {
         let node = &self.replicas.node;
         let image = self.replicas.node.image();
-        let recovery = last_state_recovery(&image, group).0;
-        if recovery <= 0 {
+        let recovery_epoch = share_state_election_epoch(&image, group).0;
+        if recovery_epoch <= 0 {
             return Ok(false);
         }
-        let Some(shard) = shard_of(&image, OFFSETS_TOPIC, group) else { return Ok(false) };
-        let coordinator = shard.leader.ok_or("the group has no coordinator")?;
-        let request = UsedBefore { group: group.to_owned(), topic, recovery };
+        let Some(offsets_partition) = coordinator_partition(&image, OFFSETS_TOPIC, group) else {
+            return Ok(false);
+        };
+        let coordinator = offsets_partition.leader.ok_or("the group has no coordinator")?;
+        let request = UsedBeforeRecovery { group: group.to_owned(), topic, recovery_epoch };
         node.link()
-            .call(coordinator, &request, ANSWER_WITHIN)
+            .call(coordinator, &request, NODE_TIMEOUT)
             .await
             .map_err(|error| error.to_string())?
     }
 
-    /// Answers [`Groups::used_before_recovery`] on the node that coordinates the group. `recovery` is the leader epoch of the recovery.
-    pub(crate) async fn used_before_here(
+    /// Whether a share group that this node coordinates already used a topic before the unclean election in `__share_group_state` that began the leader epoch `recovery_epoch`.
+    pub(crate) async fn used_before_recovery_locally(
         &self,
         group: &str,
         topic: TopicId,
-        recovery: i32,
+        recovery_epoch: i32,
     ) -> Result<bool, String> {
-        let used = match self.share_topics(group, ShareChange::None).await {
+        let used_topics = match self.share_topics(group, ShareChange::None).await {
             Err(GroupError::GroupIdNotFound | GroupError::InvalidGroupId) => return Ok(false),
-            used => used.map_err(|error| error.to_string())?.topics,
+            result => result.map_err(|error| error.to_string())?.topics,
         };
-        Ok(used.iter().any(|it| it.id == topic.0.into_bytes() && it.state_recovery.0 < recovery))
+        Ok(used_topics.iter().any(|used_topic| {
+            used_topic.id == topic.0.into_bytes() && used_topic.state_recovery.0 < recovery_epoch
+        }))
     }
 }
 
-/// A committed offset as a position, if its partition has lost records since.
-fn doubted_position(image: &Image, topic: &str, fetched: &FetchedPartition) -> Option<LogPosition> {
+/// Returns a committed offset with the leader epoch of its commit, if its partition has lost records since. The partition's leader then has to validate it.
+fn position_to_validate(
+    image: &Image,
+    topic: &str,
+    fetched: &FetchedPartition,
+) -> Option<LogPosition> {
     let stored = fetched.offset.as_ref()?;
     let topic = image.topic(topic)?;
     let safety = &topic.partition(fetched.partition)?.safety;
-    let epoch = super::epoch_before_loss(safety, stored.committed_in)?;
+    let epoch = super::commit_epoch_if_truncated(safety, stored.committed_in)?;
     Some(LogPosition {
         topic: topic.id,
         partition: fetched.partition,

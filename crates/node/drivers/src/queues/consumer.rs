@@ -13,23 +13,24 @@ use records::delivery::QueueId;
 use replication::Partition;
 use tokio::sync::{Notify, OwnedSemaphorePermit};
 
-use super::led::LedQueue;
+use super::common::{ConsumerStyle, sleep_until, topic_id};
+use super::leader_queue::LeaderQueue;
 use super::table::Queues;
-use super::terms::{ConsumerStyle, sleep_until, topic_id};
 use replicas::TopicRef;
 use replicas::error::PartitionError;
 
-/// A consumer. Dropping it releases its records.
+/// A consumer of a share group, or of another kind of queue. Dropping it releases its records.
 #[derive(Debug)]
+#[deprecated = "RN:pub:1706107:Consumer:QueueConsumer"]
 pub struct Consumer {
     pub(super) driver: Arc<Queues>,
     pub(super) group: Arc<str>,
     pub(super) name: Holder,
     pub(super) style: ConsumerStyle,
     /// Notified when a queue may have more to offer.
-    pub(super) woken: Arc<Notify>,
+    pub(super) wakeup: Arc<Notify>,
     /// Counts fetches. A fetch ends when the next one begins.
-    pub(super) fetch_number: AtomicUsize,
+    pub(super) fetch_sequence: AtomicUsize,
     slots: Mutex<BTreeMap<QueueId, QueueSlot>>,
 }
 
@@ -37,10 +38,10 @@ pub struct Consumer {
 #[derive(Debug)]
 struct QueueSlot {
     /// False if the consumer only settles what it still holds.
-    is_read: bool,
-    queue: Option<Arc<LedQueue>>,
+    is_subscribed: bool,
+    queue: Option<Arc<LeaderQueue>>,
     /// The consumer reads only once this version is stored, because the queue may have been reset before the consumer came.
-    verified_at: Option<u64>,
+    required_version: Option<u64>,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -49,29 +50,30 @@ struct QueueSlot {
 #[error("the consumers of this broker read too many queues")]
 pub struct TooManyQueues;
 
-/// Why verdicts are not confirmed.
+/// Why acknowledgements are not confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SettleError {
     /// The partition cannot be used here.
     #[error(transparent)]
     Partition(#[from] PartitionError),
-    /// None of the verdicts counts.
+    /// None of the acknowledgements counts.
     #[error(transparent)]
     NotHeld(#[from] NotHeld),
     /// The group does not allow to renew locks.
     #[error("share.renew.acknowledge.enable is off for this group")]
+    #[deprecated = "RN:pub:7730120:NoRenewal:RenewalDisabled"]
     NoRenewal,
-    /// The verdicts count, unless the leader changes before they are stored.
+    /// The acknowledgements count, unless the leader changes before they are stored.
     #[error("the acknowledgements were not stored in time")]
     TimedOut,
 }
 
 /// The result of opening a queue; `Ok(None)` while it is being loaded or verified.
-type OpenOutcome = Result<Option<Arc<LedQueue>>, PartitionError>;
-pub(super) type Source = (QueueId, OpenOutcome);
+type OpenOutcome = Result<Option<Arc<LeaderQueue>>, PartitionError>;
+pub(super) type OpenedQueue = (QueueId, OpenOutcome);
 
 impl Consumer {
-    /// A consumer that reads no queue yet. No other consumer of the group may have its name.
+    /// Creates a consumer that reads no queue (share partition) yet. No other consumer of the group may have its name.
     #[must_use]
     pub fn new(driver: Arc<Queues>, group: Arc<str>, name: Holder) -> Consumer {
         Consumer {
@@ -79,8 +81,8 @@ impl Consumer {
             group,
             name,
             style: ConsumerStyle::Batches,
-            woken: Arc::default(),
-            fetch_number: AtomicUsize::new(0),
+            wakeup: Arc::default(),
+            fetch_sequence: AtomicUsize::new(0),
             slots: Mutex::default(),
         }
     }
@@ -91,129 +93,139 @@ impl Consumer {
         &self.group
     }
 
-    /// Adds a queue to those that the consumer reads.
+    /// Adds a queue (a share partition) to those that the consumer reads. It is opened by the next fetch. Fails if the broker's limit on subscriptions is reached.
     pub fn subscribe(&self, id: QueueId) -> Result<(), TooManyQueues> {
         match self.slots.lock().entry(id) {
-            Entry::Occupied(slot) => slot.into_mut().is_read = true,
+            Entry::Occupied(slot) => slot.into_mut().is_subscribed = true,
             Entry::Vacant(slot) => {
                 let permit = self.driver.slot_permits.clone().try_acquire_owned();
                 let _permit = permit.map_err(|_| TooManyQueues)?;
-                slot.insert(QueueSlot { is_read: true, queue: None, verified_at: None, _permit });
+                slot.insert(QueueSlot {
+                    is_subscribed: true,
+                    queue: None,
+                    required_version: None,
+                    _permit,
+                });
             }
         }
         Ok(())
     }
 
-    /// Stops reading some queues. The consumer keeps the records that it holds.
-    pub fn unsubscribe(&self, which: impl Fn(&QueueId) -> bool) {
+    /// Stops reading the queues (share partitions) that `is_selected` accepts. The consumer keeps the records that it has acquired, so an open queue stays in its list for their acknowledgements.
+    pub fn unsubscribe(&self, is_selected: impl Fn(&QueueId) -> bool) {
         self.slots.lock().retain(|id, slot| {
-            if which(id) {
-                slot.is_read = false;
-                slot.verified_at = None;
+            if is_selected(id) {
+                slot.is_subscribed = false;
+                slot.required_version = None;
             }
             self.leave_if_closed(slot);
-            slot.is_read || slot.queue.is_some()
+            slot.is_subscribed || slot.queue.is_some()
         });
     }
 
-    /// Ends any fetch that is waiting, and returns the number of the new one.
+    /// Ends any fetch that is waiting, and returns the sequence number of the new one.
     pub(super) fn begin_fetch(&self) -> usize {
-        let fetch_number = self.fetch_number.fetch_add(1, Ordering::AcqRel).wrapping_add(1);
-        self.woken.notify_waiters();
-        fetch_number
+        let sequence = self.fetch_sequence.fetch_add(1, Ordering::AcqRel).wrapping_add(1);
+        self.wakeup.notify_waiters();
+        sequence
     }
 
-    /// Releases all records, and stops reading.
+    /// Releases all records that the consumer has acquired, and leaves all its queues (share partitions).
     pub fn close(&self) {
+        // Ends a fetch that is waiting.
         self.begin_fetch();
         let now = self.driver.node.env.clock.monotonic();
-        let rules = self.rules();
+        let config = self.queue_config();
         let slots = std::mem::take(&mut *self.slots.lock());
         for queue in slots.into_values().filter_map(|slot| slot.queue) {
-            queue.change(&rules, |machine| machine.abandon(&self.name, now, &rules));
-            queue.leave(&self.woken);
+            queue.update_machine(&config, |machine| machine.abandon(&self.name, now, &config));
+            queue.remove_consumer(&self.wakeup);
         }
     }
 
-    /// Applies verdicts at once. The future waits until they are stored, and may be dropped.
+    /// Applies acknowledgements to a queue at once. The future waits until they are stored, and may be dropped.
+    #[deprecated = "RN:pub:2431815:settle:acknowledge"]
     pub fn settle(
         &self,
         id: QueueId,
-        settlements: &[Settlement],
+        acknowledgements: &[Settlement],
     ) -> impl Future<Output = Result<(), SettleError>> + Send + use<> {
-        self.driver.confirm(self.apply(id, settlements))
+        self.driver.await_stored(self.apply_acknowledgements(id, acknowledgements))
     }
 
-    pub(super) fn rules(&self) -> Rules {
-        self.driver.queue_rules(&self.group, self.style)
+    pub(super) fn queue_config(&self) -> Rules {
+        self.driver.queue_config(&self.group, self.style)
     }
 
-    /// Applies verdicts to a queue's state machine. Returns the queue, and the version that has to be stored.
-    fn apply(
+    /// Applies a consumer's acknowledgements to the in-memory state of a queue (a share partition). Returns the queue, and the version of its state that has to be stored before they are confirmed.
+    fn apply_acknowledgements(
         &self,
         id: QueueId,
-        settlements: &[Settlement],
-    ) -> Result<(Arc<LedQueue>, u64), SettleError> {
-        self.partition(id)?;
-        if settlements.iter().any(|(_, verdict)| *verdict == Verdict::Renew)
+        acknowledgements: &[Settlement],
+    ) -> Result<(Arc<LeaderQueue>, u64), SettleError> {
+        // Fails unless this broker leads the partition.
+        self.leader_partition(id)?;
+        if acknowledgements.iter().any(|(_, kind)| *kind == Verdict::Renew)
             && !self.driver.node.group_settings(&self.group).queue.renew_enabled
         {
             return Err(SettleError::NoRenewal);
         }
 
-        let first_offset = settlements.first().map_or(Offset::ZERO, |(offsets, _)| offsets.start);
-        let not_held = NotHeld(first_offset);
+        let first_offset =
+            acknowledgements.first().map_or(Offset::ZERO, |(offsets, _)| offsets.start);
+        let not_acquired = NotHeld(first_offset);
         let queue = self.slots.lock().get(&id).and_then(|slot| slot.queue.clone());
-        let queue = queue.filter(|queue| queue.is_current()).ok_or(not_held)?;
+        let queue = queue.filter(|queue| queue.is_current()).ok_or(not_acquired)?;
 
         let now = self.driver.node.env.clock.monotonic();
-        let rules = self.rules();
-        let settled = queue.change(&rules, |machine| {
-            machine.settle(&self.name, settlements, (now, &rules)).map(|()| machine.version())
+        let config = self.queue_config();
+        let result = queue.update_machine(&config, |machine| {
+            machine.settle(&self.name, acknowledgements, (now, &config)).map(|()| machine.version())
         });
-        // A queue that is still loading has no held records.
-        let version = settled.unwrap_or(Err(not_held))?;
+        // A queue that is still loading has no acquired records.
+        let version = result.unwrap_or(Err(not_acquired))?;
         Ok((queue, version))
     }
 
     /// The queues that the consumer reads. Opens those that are not open.
-    pub(super) fn sources(&self) -> Vec<Source> {
+    pub(super) fn open_subscribed_queues(&self) -> Vec<OpenedQueue> {
         let mut slots = self.slots.lock();
-        let read = slots.iter_mut().filter(|(_, slot)| slot.is_read);
-        read.map(|(&id, slot)| (id, self.open(id, slot))).collect()
+        let subscribed = slots.iter_mut().filter(|(_, slot)| slot.is_subscribed);
+        subscribed.map(|(&id, slot)| (id, self.open_queue(id, slot))).collect()
     }
 
     /// Returns a queue that the consumer has subscribed to. Opens it if it is not open.
-    pub(super) fn source(&self, id: QueueId) -> OpenOutcome {
-        self.slots.lock().get_mut(&id).map_or(Ok(None), |slot| self.open(id, slot))
+    pub(super) fn open_subscribed_queue(&self, id: QueueId) -> OpenOutcome {
+        self.slots.lock().get_mut(&id).map_or(Ok(None), |slot| self.open_queue(id, slot))
     }
 
     /// Makes each open queue check whether its stored state was reset.
-    pub(super) fn verify(&self) {
+    pub(super) fn verify_queues(&self) {
         for queue in self.slots.lock().values().filter_map(|slot| slot.queue.as_ref()) {
-            queue.verify();
+            queue.force_write();
         }
     }
 
-    /// Joins a queue if necessary. Returns it once a write has proved that its stored state was not reset.
-    fn open(&self, id: QueueId, slot: &mut QueueSlot) -> OpenOutcome {
+    /// Adds this consumer to a queue (a share partition), which opens it if necessary. Returns the queue once a write has proved that its stored state was not reset, and `None` until then.
+    fn open_queue(&self, id: QueueId, slot: &mut QueueSlot) -> OpenOutcome {
         self.leave_if_closed(slot);
-        let partition = self.partition(id)?;
-        let join = || self.driver.join(&self.group, self.style, id, partition, self.woken.clone());
+        let partition = self.leader_partition(id)?;
+        let join =
+            || self.driver.join_queue(&self.group, self.style, id, partition, self.wakeup.clone());
         let queue = slot.queue.get_or_insert_with(join);
-        let version = *slot.verified_at.get_or_insert_with(|| queue.verify());
+        let version = *slot.required_version.get_or_insert_with(|| queue.force_write());
         Ok(queue.has_stored(version).then(|| queue.clone()))
     }
 
     fn leave_if_closed(&self, slot: &mut QueueSlot) {
         if let Some(queue) = slot.queue.take_if(|queue| !queue.is_current()) {
-            queue.leave(&self.woken);
-            slot.verified_at = None;
+            queue.remove_consumer(&self.wakeup);
+            slot.required_version = None;
         }
     }
 
-    /// The partition of a queue. Fails unless this broker leads it and is in contact with its cluster.
-    fn partition(&self, id: QueueId) -> Result<Arc<Partition>, PartitionError> {
+    /// The partition of a queue. Fails unless this broker leads it and is in contact with the quorum.
+    fn leader_partition(&self, id: QueueId) -> Result<Arc<Partition>, PartitionError> {
         // Another leader may be delivering the same records.
         if self.driver.node.is_cut_off() {
             return Err(PartitionError::NotLeader);
@@ -223,20 +235,22 @@ impl Consumer {
 }
 
 impl Queues {
-    /// Waits until a version of a queue is stored.
-    pub(super) fn confirm(
+    /// Waits until an acknowledgement is durable. `applied` has the queue (share partition) that it has changed, and the version of that queue's state that has to be stored.
+    ///
+    /// Fails with `NotLeader` if the queue is closed first, and after the write timeout, which starts with this call.
+    pub(super) fn await_stored(
         &self,
-        applied: Result<(Arc<LedQueue>, u64), SettleError>,
+        applied: Result<(Arc<LeaderQueue>, u64), SettleError>,
     ) -> impl Future<Output = Result<(), SettleError>> + Send + use<> {
-        let until = Deadline::after(self.node.config().share_write_timeout);
+        let deadline = Deadline::after(self.node.config().share_write_timeout);
         async move {
             let (queue, version) = applied?;
             tokio::select! {
                 biased;
-                is_stored = queue.stored(version) => {
+                is_stored = queue.await_stored(version) => {
                     if is_stored { Ok(()) } else { Err(PartitionError::NotLeader.into()) }
                 }
-                () = sleep_until(until) => Err(SettleError::TimedOut),
+                () = sleep_until(deadline) => Err(SettleError::TimedOut),
             }
         }
     }

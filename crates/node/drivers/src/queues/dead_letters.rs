@@ -1,7 +1,6 @@
 //! Writes the records that a group no longer tries to deliver to its dead-letter topic (KIP-1191).
 //!
-//! A record is stored as dead, then its dead letter is acknowledged by all in-sync replicas, and only then is it
-//! done. After a failure at any step, this leader or the next one tries again. The dead-letter topic's leader leaves out the letters that it has.
+//! A record is stored as dead, then its dead letter is acknowledged by all in-sync replicas, and only then is it done. After a failure at any step, this leader or the next one tries again. The dead-letter topic's leader leaves out duplicates.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,49 +11,54 @@ use log::Wait;
 use records::Timestamp;
 use replication::Partition;
 
-use super::group::{Group, Retries};
-use super::led::LedQueue;
+use super::common::ConsumerStyle;
+use super::group::{Backoff, QueueGroup};
+use super::leader_queue::LeaderQueue;
 use super::table::Queues;
-use super::terms::ConsumerStyle;
 use replicas::EarlierLetters;
 use replicas::error::ReadRefusal;
 use replicas::read::{BUCKET_WAIT, Cache, Isolation, downloaded, read};
 
 /// Ranges of one queue that are looked at for one batch of dead letters.
-const RANGES_MAX: usize = 1_024;
+const DEAD_RANGES_PER_BATCH_MAX: usize = 1_024;
 
-type Failure = Box<dyn std::error::Error + Send + Sync>;
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 impl Queues {
     /// The groups whose dead letters this node keeps failing to write, each with the cause.
     #[must_use]
     pub fn dead_letter_failures(&self) -> BTreeMap<String, String> {
-        let failure_of = |group: &Arc<Group>| {
+        let failure_of = |group: &Arc<QueueGroup>| {
             let name = coordinators::queue::keyed::group_of(&group.id);
-            Some((name.to_owned(), group.letter_failure.lock().clone()?))
+            Some((name.to_owned(), group.dead_letter_error.lock().clone()?))
         };
-        self.open.lock().values().filter_map(failure_of).collect()
+        self.open_groups.lock().values().filter_map(failure_of).collect()
     }
 }
 
-impl Group {
-    /// Writes dead letters whenever a queue of the group has dead records, as long as the group's task runs.
-    pub(super) async fn write_dead_letters(&self, driver: &Queues) {
-        let mut retries = Retries::default();
+impl QueueGroup {
+    /// Writes dead letters whenever a queue (share partition) of the group has records that it has given up on, as long as the group's task runs.
+    pub(super) async fn run_dead_letter_loop(&self, driver: &Queues) {
+        let mut backoff = Backoff::default();
         loop {
             let mut failure = None;
             let mut has_written = false;
-            for queue in self.queues() {
-                let dead =
-                    queue.look(|machine| machine.dead().take(RANGES_MAX).collect::<Vec<_>>());
-                let Some(dead) = dead.filter(|dead| !dead.is_empty()) else { continue };
-                match self.write_letters(driver, &queue, dead).await {
+            for queue in self.current_queues() {
+                let dead_ranges = queue.with_machine(|machine| {
+                    machine.dead().take(DEAD_RANGES_PER_BATCH_MAX).collect::<Vec<_>>()
+                });
+                let Some(dead_ranges) = dead_ranges.filter(|dead_ranges| !dead_ranges.is_empty())
+                else {
+                    continue;
+                };
+                match self.write_dead_letter_batch(driver, &queue, dead_ranges).await {
                     Ok(()) => has_written = true,
                     Err(error) => failure = Some(error.to_string()),
                 }
             }
 
-            *self.letter_failure.lock() = failure.clone().filter(|_| retries.is_lasting());
+            // Operators see only a failure that lasts longer than a change of leader.
+            *self.dead_letter_error.lock() = failure.clone().filter(|_| backoff.is_persistent());
             if !has_written && failure.is_none() {
                 // Let the store loop close queues that stayed open for their dead records, because they may be led elsewhere by now.
                 self.signals.store.notify_one();
@@ -63,24 +67,26 @@ impl Group {
 
             // There is no pause after a failure while another queue makes progress.
             let failure = if has_written { None } else { failure };
-            retries.after(&self.id, "write dead letters", failure).await;
+            backoff.after_attempt(&self.id, "write dead letters", failure).await;
         }
     }
 
-    /// Writes one batch of dead letters for as many of the `dead` records as fit, and marks those records as done.
-    async fn write_letters(
+    /// Writes one batch to the group's dead-letter topic, for as many records of `dead_ranges` as fit, and marks those records as done in their queue (share partition).
+    ///
+    /// A share group without a dead-letter topic discards them instead. A group whose consumers take leases, as in RocketMQ, falls back to a default topic.
+    async fn write_dead_letter_batch(
         &self,
         driver: &Queues,
-        queue: &LedQueue,
-        mut dead: Vec<DeadRange>,
-    ) -> Result<(), Failure> {
+        queue: &LeaderQueue,
+        mut dead_ranges: Vec<DeadRange>,
+    ) -> Result<(), BoxError> {
         let group = coordinators::queue::keyed::group_of(&self.id);
         let settings = driver.node.group_settings(group);
-        let settings = self.style().settings(&settings);
-        let has_leases = self.style() == ConsumerStyle::Leases;
+        let settings = self.consumer_style().settings(&settings);
+        let uses_leases = self.consumer_style() == ConsumerStyle::Leases;
 
         // Whether the configured topic would show records to users who may not read them.
-        let is_revealing = settings.dead_letter_topic.as_ref().is_some_and(|configured| {
+        let would_leak_records = settings.dead_letter_topic.as_ref().is_some_and(|configured| {
             let config = driver.node.config();
             let image = driver.node.image();
             security::Decision::reveals_letters(
@@ -93,25 +99,27 @@ impl Group {
         });
 
         let destination = match &settings.dead_letter_topic {
-            Some(configured) if !(is_revealing && has_leases) => Some(configured.clone()),
-            _ if has_leases => Some(driver.node.config().dead_letter_topic_of(group).into()),
+            Some(configured) if !(would_leak_records && uses_leases) => Some(configured.clone()),
+            _ if uses_leases => Some(driver.node.config().dead_letter_topic_of(group).into()),
             // A group that has no dead-letter topic any more discards the records.
             _ => None,
         };
 
         let mut target = None;
         if let Some(name) = destination {
-            let topic = driver.replicas.dead_letter_topic(&name, has_leases).await?;
+            let topic = driver.replicas.dead_letter_topic(&name, uses_leases).await?;
+            // Each source partition has a fixed partition in the dead-letter topic.
             let partition = queue.id.partition % i32::try_from(topic.partition_count())?.max(1);
             let end = driver.replicas.letters_end(&topic, partition).await?;
+            // If this attempt fails with an unknown outcome, the next looks for its duplicates from this end offset on.
             target = Some((topic, partition, EarlierLetters::Since(end)));
         }
-        // This comes after the end was found, so the letters of a later leader of the queue follow that end.
-        if !queue.stored(queue.verify()).await {
+        // Forces a write of the queue's state, which proves that this broker is still its leader. That comes after the end offset was found, so the dead letters of a later leader follow that offset.
+        if !queue.await_stored(queue.force_write()).await {
             return Ok(());
         }
 
-        if let Some((topic, partition, since_now)) = target {
+        if let Some((topic, partition, since_current_end)) = target {
             let name = &topic.name;
             let source = queue.partition.clone();
             let config = topic.config();
@@ -120,52 +128,57 @@ impl Group {
             let now = Timestamp(driver.node.env.clock.latest_ms());
             let bytes_max = usize::try_from(bytes_max)?;
 
-            let copies = settings.dead_letter_copies_record && (has_leases || !is_revealing);
-            if copies {
+            // Without a copy, a dead letter only refers to its record.
+            let includes_copies =
+                settings.dead_letter_copies_record && (uses_leases || !would_leak_records);
+            if includes_copies {
+                // The ACLs that deny reading the source have to cover the copies before they exist.
                 driver.node.protect_copies(&source.id().topic, name).await?;
             }
 
             let downloads = driver.replicas.downloads.clone();
-            let wanted = dead;
-            let composing = downloaded(&driver.replicas.cold_reads, BUCKET_WAIT, move || {
-                let letters = DeadLetterBatch::new(origin.clone(), wanted.clone(), now, bytes_max)
-                    .with_topic_id(source.id().topic_id.0.to_string());
-                compose(letters, &downloads, copies.then_some(&source))
+            let requested_ranges = dead_ranges;
+            let building = downloaded(&driver.replicas.cold_reads, BUCKET_WAIT, move || {
+                let builder =
+                    DeadLetterBatch::new(origin.clone(), requested_ranges.clone(), now, bytes_max)
+                        .with_topic_id(source.id().topic_id.0.to_string());
+                build_dead_letter_batch(builder, &downloads, includes_copies.then_some(&source))
             });
-            let batch;
-            (batch, dead) = composing.await?;
+            let (batch, covered_ranges) = building.await?;
+            dead_ranges = covered_ranges;
 
-            let earlier = *queue.earlier_letters.lock().get_or_insert(since_now);
+            let earlier = *queue.possible_dead_letters.lock().get_or_insert(since_current_end);
             driver.replicas.write_letters(&topic, partition, batch, earlier).await?;
         }
 
-        queue.change(&driver.queue_rules(&self.id, self.style()), |machine| {
-            for range in &dead {
+        queue.update_machine(&driver.queue_config(&self.id, self.consumer_style()), |machine| {
+            for range in &dead_ranges {
                 machine.dead_lettered(&range.offsets);
             }
-            // An earlier leader may have written any of the letters that this one has found waiting.
+            // The search for duplicates ends with a successful write. But an earlier leader may have written any of the dead letters that this one has found waiting, so for those it goes on until none is left.
             let is_drained = machine.dead().next().is_none();
             queue
-                .earlier_letters
+                .possible_dead_letters
                 .lock()
-                .take_if(|it| is_drained || matches!(it, EarlierLetters::Since(_)));
+                .take_if(|earlier| is_drained || matches!(earlier, EarlierLetters::Since(_)));
         });
         Ok(())
     }
 }
 
-/// Fills a batch of dead letters, with copies of the records from `source` if there is one.
-/// Returns the batch, and the records that it covers.
-fn compose(
-    mut letters: DeadLetterBatch,
+/// Fills a batch with the dead letters that `builder` asks for. Each has a copy of its record if there is a `source` partition that still has it, and otherwise only a reference. `downloads` caches reads from tiered storage.
+///
+/// Returns the batch, and the ranges of records that it covers.
+fn build_dead_letter_batch(
+    mut builder: DeadLetterBatch,
     downloads: &Cache,
     source: Option<&Arc<Partition>>,
 ) -> Result<(Bytes, Vec<DeadRange>), ReadRefusal> {
-    let failed = |error: &dyn std::error::Error| ReadRefusal::Storage(error.to_string());
-    let first = letters.wanted();
-    while let Some(offset) = letters.wanted() {
+    let storage_error = |error: &dyn std::error::Error| ReadRefusal::Storage(error.to_string());
+    let first_offset = builder.wanted();
+    while let Some(offset) = builder.wanted() {
         let Some(source) = source else {
-            letters.add_reference();
+            builder.add_reference();
             continue;
         };
 
@@ -181,17 +194,17 @@ fn compose(
             Wait::ForDisk,
             Isolation::Uncommitted,
         ) {
-            Err(ReadRefusal::OutOfRange { start, .. }) if offset < start => letters.add_reference(),
-            // The next batch of dead letters has the rest.
-            Err(ReadRefusal::Downloading(_)) if Some(offset) != first => break,
+            Err(ReadRefusal::OutOfRange { start, .. }) if offset < start => builder.add_reference(),
+            // Does not wait for tiered storage once the batch has something. The next batch has the rest.
+            Err(ReadRefusal::Downloading(_)) if Some(offset) != first_offset => break,
             // A new leader may not serve the offset yet. Then there is no batch, which is a failure.
             fetched => {
-                let records = fetched?.slice.load().map_err(|error| failed(&error))?;
-                letters.add_copies(&records).map_err(|error| failed(&error))?;
+                let records = fetched?.slice.load().map_err(|error| storage_error(&error))?;
+                builder.add_copies(&records).map_err(|error| storage_error(&error))?;
             }
         }
     }
 
-    let (batch, written) = letters.finish();
-    Ok((batch.build().map_err(|it| failed(&it))?, written))
+    let (batch, covered_ranges) = builder.finish();
+    Ok((batch.build().map_err(|error| storage_error(&error))?, covered_ranges))
 }

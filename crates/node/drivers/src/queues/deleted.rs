@@ -14,149 +14,172 @@ use records::Offset;
 use replicas::Topic;
 use replicas::topics::SHARE_STATE_TOPIC;
 
-use super::routed::progress_names;
+use super::amqp_queues::progress_names;
+use super::common::{DeletedTopic, consumer_kind_of};
 use super::table::Queues;
-use super::terms::{DeletedTopic, reader_of};
-use crate::drops::{Reader, Reason};
-use crate::requests::{ANSWER_WITHIN, CountWaiting, Extent};
+use crate::drops::{DropReason, Reader};
+use crate::requests::{CountStoredBacklogs, NODE_TIMEOUT, PartitionOffsets};
 
 impl Queues {
-    /// Records the offsets of a deleted topic and the backlog of its open queues, before its files go. They are reported later.
-    pub(crate) fn forget_topic(&self, topic: &Topic) {
+    /// Remembers the offset ranges of a deleted topic and the backlog of its open queues (share partitions), before its files go. A background task later reports the undelivered messages as dropped.
+    pub(crate) fn record_deleted_topic(&self, topic: &Topic) {
         let id = topic.id.0.into_bytes();
-        let led = topic.partitions().into_iter().filter(|it| it.is_leader());
-        let extents = led
-            .map(|it| (it.id().index, it.log_start().0, it.high_watermark().max(it.committed()).0));
-        let extents = Vec::from_iter(extents.filter(|(_, start, end)| start < end));
-        if extents.is_empty() {
+        let leader_partitions =
+            topic.partitions().into_iter().filter(|partition| partition.is_leader());
+        let log_ranges = leader_partitions.map(|partition| {
+            (
+                partition.id().index,
+                partition.log_start().0,
+                partition.high_watermark().max(partition.committed()).0,
+            )
+        });
+        let log_ranges = Vec::from_iter(log_ranges.filter(|(_, start, end)| start < end));
+        if log_ranges.is_empty() {
+            // This node leads no partition with records, so it has nothing to report.
             return;
         }
 
-        let mut waiting = BTreeMap::new();
-        for group in self.open.lock().values() {
-            for queue in group.queues.lock().values().filter(|it| it.id.topic == id) {
-                let Some(offsets) = offsets_of(&extents, queue.id.partition) else { continue };
-                let count = |machine: &Queue| {
-                    let open = machine.tally(offsets.start);
+        let mut backlogs = BTreeMap::new();
+        for group in self.open_groups.lock().values() {
+            for queue in group.queues.lock().values().filter(|queue| queue.id.topic == id) {
+                let Some(offsets) = log_range_of(&log_ranges, queue.id.partition) else { continue };
+                let count_backlog = |machine: &Queue| {
+                    let in_flight = machine.tally(offsets.start);
                     let unread = (offsets.end - machine.end().max(offsets.start)).max(0);
-                    // Most unread records of a keyed queue belong to other keys.
+                    // A keyed queue takes only the records of one key, so most of the unread ones are not its own.
                     let is_keyed = keyed::key_of(&group.id).is_some();
-                    open.ready + open.held + open.waiting + if is_keyed { 0 } else { unread }
+                    in_flight.ready
+                        + in_flight.held
+                        + in_flight.waiting
+                        + if is_keyed { 0 } else { unread }
                 };
-                waiting.extend(
-                    queue.look(count).map(|it| ((group.id.clone(), queue.id.partition), it)),
+                backlogs.extend(
+                    queue
+                        .with_machine(count_backlog)
+                        .map(|backlog| ((group.id.clone(), queue.id.partition), backlog)),
                 );
             }
         }
 
-        self.deleted.lock().push(DeletedTopic {
+        self.deleted_topics.lock().push(DeletedTopic {
             id: topic.id,
             name: topic.name.clone(),
-            extents,
-            waiting,
+            log_ranges,
+            backlogs,
         });
     }
 
-    /// The queues of a topic whose state is in this node's shards, each with its name, its partition and its number of unfinished
-    /// records.
-    pub(crate) fn stored_waiting(
+    /// Counts the unfinished records of a deleted topic's queues (share partitions), from the state that this node's share coordinator stores. `log_ranges` has the offsets that the partitions had. Returns each queue's name, partition and count.
+    pub(crate) fn stored_backlogs(
         &self,
         topic: TopicId,
-        extents: &[Extent],
+        log_ranges: &[PartitionOffsets],
     ) -> Vec<(Arc<str>, i32, i64)> {
-        let mut found = Vec::new();
+        let mut backlogs = Vec::new();
         for shard in self.coordinator.shards() {
-            shard.look(|it| {
-                let queues =
-                    it.waiting_in(topic.0.into_bytes(), |number| offsets_of(extents, number));
-                let told =
+            shard.look(|machine| {
+                let queues = machine
+                    .waiting_in(topic.0.into_bytes(), |index| log_range_of(log_ranges, index));
+                // A group may have a queue for each record key. Those without a backlog are left out.
+                let reported =
                     queues.filter(|&(name, _, count)| count > 0 || keyed::key_of(name).is_none());
-                found.extend(told.map(|(name, partition, count)| (name.clone(), partition, count)));
+                backlogs.extend(
+                    reported.map(|(name, partition, count)| (name.clone(), partition, count)),
+                );
             });
         }
-        found
+        backlogs
     }
 
-    /// Reports deleted topics, as long as the broker runs.
-    pub(super) async fn count_deleted(self: Arc<Queues>) {
-        // The topology from before a deletion tells whether the topic had an AMQP queue.
+    /// Reports the undelivered messages of each deleted topic as dropped, as long as the broker runs.
+    pub(super) async fn run_deletion_reports(self: Arc<Queues>) {
+        // Only the metadata from before a deletion tells whether the topic had an AMQP queue.
         let mut applied = self.node.applied.subscribe();
-        let mut before = self.node.image();
+        let mut previous_image = self.node.image();
         let mut reports = JoinSet::new();
         while applied.changed().await.is_ok() {
-            let version = *applied.borrow_and_update();
+            let applied_version = *applied.borrow_and_update();
             let image = self.node.image();
-            for deleted in std::mem::take(&mut *self.deleted.lock()) {
-                let queue = before.topology().queue_of(deleted.id).cloned();
-                reports.spawn(self.clone().report_deleted(deleted, queue));
+            for deleted in std::mem::take(&mut *self.deleted_topics.lock()) {
+                let amqp_queue = previous_image.topology().queue_of(deleted.id).cloned();
+                reports.spawn(self.clone().report_deleted_topic(deleted, amqp_queue));
             }
-            if image.version() <= version {
-                before = image;
+            // A newer image may lack a topic whose deletion is not applied yet.
+            if image.version() <= applied_version {
+                previous_image = image;
             }
             while reports.try_join_next().is_some() {}
         }
     }
 
-    /// Reports the records of a deleted topic that still waited for readers. Asks the leaders of the state topic for their counts.
-    async fn report_deleted(
+    /// Reports the records of a deleted topic that its queues had not finished as dropped. `deleted` has the counts of the queues that were open here, and the share coordinators are asked for the others. `amqp_queue` is the AMQP queue that the topic had, if any.
+    async fn report_deleted_topic(
         self: Arc<Queues>,
         mut deleted: DeletedTopic,
-        queue: Option<Arc<topology::Queue>>,
+        amqp_queue: Option<Arc<topology::Queue>>,
     ) {
         let image = self.node.image();
-        let shards = image.topic(SHARE_STATE_TOPIC).into_iter().flat_map(|it| &it.partitions);
-        let leaders = BTreeSet::from_iter(shards.filter_map(|it| it.leader));
+        let state_partitions =
+            image.topic(SHARE_STATE_TOPIC).into_iter().flat_map(|topic| &topic.partitions);
+        let leaders =
+            BTreeSet::from_iter(state_partitions.filter_map(|partition| partition.leader));
 
-        let request = CountWaiting { topic: deleted.id, extents: deleted.extents.clone() };
-        let others = leaders.into_iter().filter(|it| *it != self.node.id);
-        let asking = others.map(|node| self.node.link().call(node, &request, ANSWER_WITHIN));
-        let answers = join_all(Vec::from_iter(asking)).await.into_iter().flatten().flatten();
+        let request =
+            CountStoredBacklogs { topic: deleted.id, log_ranges: deleted.log_ranges.clone() };
+        let other_leaders = leaders.into_iter().filter(|leader| *leader != self.node.id);
+        let calls = other_leaders.map(|node| self.node.link().call(node, &request, NODE_TIMEOUT));
+        let remote_backlogs = join_all(Vec::from_iter(calls)).await.into_iter().flatten().flatten();
 
         for (name, partition, count) in
-            answers.chain(self.stored_waiting(deleted.id, &deleted.extents))
+            remote_backlogs.chain(self.stored_backlogs(deleted.id, &deleted.log_ranges))
         {
-            deleted.waiting.entry((name, partition)).or_insert(count);
+            // The count of an open queue is newer than the stored one, and stays.
+            deleted.backlogs.entry((name, partition)).or_insert(count);
         }
 
-        let report = |reader, group: &str, partition, count| {
-            let reason = Reason::TopicDeleted;
-            self.delays.drops.report(reader, group, &deleted.name, partition, reason, count);
+        let report = |consumer_kind, group: &str, partition, count| {
+            let reason = DropReason::TopicDeleted;
+            self.delays.drops.report(consumer_kind, group, &deleted.name, partition, reason, count);
         };
 
-        let is_temporary = queue.as_deref().is_some_and(|queue| {
-            queue.owns_topic && (queue.declared.owner.is_some() || queue.was_consumed)
+        // An exclusive or auto-delete queue, whose topic ends with it.
+        let is_temporary = amqp_queue.as_deref().is_some_and(|amqp_queue| {
+            amqp_queue.owns_topic
+                && (amqp_queue.declared.owner.is_some() || amqp_queue.was_consumed)
         });
-        for &(partition, start, end) in &deleted.extents {
-            // Each priority level covers all offsets, so the largest count is reported. A level that was never opened has finished
-            // nothing.
-            let levels = queue.iter().flat_map(|it| progress_names(it));
-            let counts = levels
-                .map(|name| deleted.waiting.remove(&(name, partition)).unwrap_or(end - start));
+        for &(partition, start, end) in &deleted.log_ranges {
+            // An AMQP queue has one progress for each priority level. Each covers all offsets, so the largest count is reported. A level that was never opened has finished nothing.
+            let level_names = amqp_queue.iter().flat_map(|queue| progress_names(queue));
+            let counts = level_names
+                .map(|name| deleted.backlogs.remove(&(name, partition)).unwrap_or(end - start));
             let count = counts.max().unwrap_or(0);
             if is_temporary {
-                note_temporary_queue(&deleted.name, count);
+                record_temporary_queue_drop(&deleted.name, count);
             } else {
                 report(Reader::Queue, "", partition, count);
             }
         }
 
-        for ((name, partition), count) in &deleted.waiting {
-            let is_amqp_queue = false;
-            report(reader_of(name, is_amqp_queue), keyed::group_of(name), *partition, *count);
+        // The rest belongs to groups and MQTT's shared subscriptions.
+        for ((name, partition), count) in &deleted.backlogs {
+            report(consumer_kind_of(name), keyed::group_of(name), *partition, *count);
         }
     }
 }
 
 /// Records the messages that ended with an exclusive or auto-delete queue. Its client asked for that, so they cause no warning and no
 /// alert.
-fn note_temporary_queue(topic: &str, messages: i64) {
+fn record_temporary_queue_drop(topic: &str, message_count: i64) {
     let detail = "an exclusive or auto-delete queue has ended";
-    let about = activity::drops::DropDetails { topic: Some(topic), place: None, detail };
-    activity::drops::note("", "queue_ended", messages.try_into().unwrap_or(0), about);
+    let details = activity::drops::DropDetails { topic: Some(topic), place: None, detail };
+    activity::drops::note("", "queue_ended", message_count.try_into().unwrap_or(0), details);
 }
 
 /// The offsets that a partition of a deleted topic had.
-fn offsets_of(extents: &[Extent], partition: i32) -> Option<std::ops::Range<Offset>> {
-    let &(_, start, end) = extents.iter().find(|(number, ..)| *number == partition)?;
+fn log_range_of(
+    log_ranges: &[PartitionOffsets],
+    partition: i32,
+) -> Option<std::ops::Range<Offset>> {
+    let &(_, start, end) = log_ranges.iter().find(|(index, ..)| *index == partition)?;
     Some(Offset(start)..Offset(end))
 }

@@ -9,22 +9,23 @@ use records::delivery::QueueId;
 use replicas::error::PartitionError;
 use replication::Partition;
 
+use super::common::ConsumerStyle;
 use super::consumer::Consumer;
-use super::led::LedQueue;
+use super::leader_queue::LeaderQueue;
 use super::table::Queues;
-use super::terms::ConsumerStyle;
 
-/// A queue that stays open until this is dropped. The caller has to release the records that it holds before that.
+/// A queue (share partition) whose caller delivers the records itself, as AMQP does. It stays open until this is dropped. The caller has to release the records that it holds before that.
 #[derive(Debug)]
 pub struct DirectQueue {
     consumer: Consumer,
-    queue: Arc<LedQueue>,
-    rules: Rules,
+    queue: Arc<LeaderQueue>,
+    config: Rules,
 }
 
 impl DirectQueue {
-    /// Opens an anchored queue, whose name contains its start offset, and waits until it is loaded. Fails if this node does not lead
-    /// its partition, or has too many queues.
+    /// Opens a queue (a share partition) for a caller that delivers its records itself, as AMQP does, and waits until its state is loaded. `name` has to contain the queue's first start offset.
+    ///
+    /// Fails with `NotLeader` if this node does not lead the partition, or has too many queues.
     #[env::boxed]
     pub async fn open(
         driver: Arc<Queues>,
@@ -40,10 +41,10 @@ impl DirectQueue {
         consumer.subscribe(id).map_err(|_| PartitionError::NotLeader)?;
 
         loop {
-            if let Some(queue) = consumer.source(id)? {
-                return Ok(DirectQueue { rules: consumer.rules(), consumer, queue });
+            if let Some(queue) = consumer.open_subscribed_queue(id)? {
+                return Ok(DirectQueue { config: consumer.queue_config(), consumer, queue });
             }
-            consumer.woken.notified().await;
+            consumer.wakeup.notified().await;
         }
     }
 
@@ -53,34 +54,37 @@ impl DirectQueue {
         self.queue.is_current() && !self.consumer.driver.node.is_cut_off()
     }
 
-    /// Calls `change` with the queue's state machine. Changes are stored soon.
+    /// Calls `change` with the queue's state machine, and returns its result. Changes are stored soon.
+    #[deprecated = "RN:pub:3155122:with:update"]
     pub fn with<T: Default>(&self, change: impl FnOnce(&mut Queue) -> T) -> T {
-        self.queue.change(&self.rules, change).unwrap_or_default()
+        self.queue.update_machine(&self.config, change).unwrap_or_default()
     }
 
-    /// Skips offsets at which the log has no record, and counts those that were removed. For a caller inside [`DirectQueue::with`].
+    /// Skips offsets at which the log has no record, and counts those that were deleted as dropped. For a caller inside [`DirectQueue::with`].
+    #[deprecated = "RN:pub:3325075:pass:skip_missing"]
     pub fn pass(&self, machine: &mut Queue, offsets: Range<Offset>) {
-        self.queue.pass(machine, offsets);
+        self.queue.skip_missing(machine, offsets);
     }
 
-    /// Skips the offsets below the log start offset, in all priority levels of one queue. Each level covers all offsets, so only the
-    /// largest count of lost records is reported.
+    /// Skips the offsets below the log start offset in all priority levels of one AMQP queue, and counts the unfinished ones as dropped. Each level covers all offsets, so only the largest count is reported.
+    #[deprecated = "RN:pub:6294172:pass_deleted:skip_deleted"]
     pub fn pass_deleted<'a>(levels: impl IntoIterator<Item = &'a DirectQueue>) {
-        let mut counted = 0;
+        let mut reported_count = 0;
         for level in levels {
-            let start = level.queue.partition.log_start();
+            let log_start = level.queue.partition.log_start();
             level.with(|machine| {
-                let count = machine.skip(Offset::ZERO..start);
-                level.queue.note_deleted(count - counted, start);
-                counted = counted.max(count);
+                let count = machine.skip(Offset::ZERO..log_start);
+                level.queue.count_deleted(count - reported_count, log_start);
+                reported_count = reported_count.max(count);
             });
         }
     }
 
     /// Waits until all changes so far are stored. Returns false if the queue is closed instead.
+    #[deprecated = "RN:pub:1333705:stored:await_stored"]
     pub fn stored(&self) -> impl Future<Output = bool> + Send + use<> {
         let queue = self.queue.clone();
-        let version = self.with(|it| it.version());
-        async move { queue.stored(version).await }
+        let version = self.with(|machine| machine.version());
+        async move { queue.await_stored(version).await }
     }
 }

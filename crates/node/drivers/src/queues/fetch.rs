@@ -1,7 +1,6 @@
 //! Acquires records for a consumer, and waits if there are none.
 //!
-//! Invariant: an answer has the batch of every record that it acquired. Clients treat an acquired offset without a record as a gap, and
-//! acknowledge it unseen.
+//! Invariant: a response has the batch of every record that it acquired. Clients treat an acquired offset without a record as a gap, and acknowledge it unseen.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,10 +15,10 @@ use records::Offset;
 use records::delivery::QueueId;
 use replication::Partition;
 
-use super::consumer::{Consumer, Source};
-use super::led::LedQueue;
-use super::scan::{Scan, ScannedBatch};
-use super::terms::sleep_until;
+use super::common::sleep_until;
+use super::consumer::{Consumer, OpenedQueue};
+use super::leader_queue::LeaderQueue;
+use super::scan::{BatchScan, ScannedBatch};
 use config::QueueSettings;
 use replicas::error::ReadRefusal;
 use replicas::read::{Isolation, downloaded, read, wait_for_more};
@@ -29,6 +28,7 @@ const SCANS_MAX: usize = 32;
 
 /// What a consumer asks for.
 #[derive(Clone, Copy, Debug)]
+#[deprecated = "RN:pub:501772:Demand:FetchLimits"]
 pub struct Demand {
     /// How many records the consumer takes.
     pub allowance: Allowance,
@@ -37,11 +37,13 @@ pub struct Demand {
     /// The fetch returns at most so many bytes, or one larger batch.
     pub bytes_max: usize,
     /// The longest wait.
+    #[deprecated = "RN:pub:104596:wait:wait_max"]
     pub wait: Duration,
 }
 
 /// Records of one queue that a consumer holds now.
 #[derive(Debug, Default)]
+#[deprecated = "RN:pub:4514079:Acquired:AcquiredBatches"]
 pub struct Acquired {
     /// Whole batches, in order. They may have other records too.
     pub regions: Vec<Region>,
@@ -50,74 +52,79 @@ pub struct Acquired {
 }
 
 /// The queues that had records or failed.
+#[deprecated = "RN:pub:6468045:Fetched:FetchResults"]
 pub type Fetched = Vec<(QueueId, Result<Acquired, ReadRefusal>)>;
 
 /// One attempt to acquire records from all queues of a consumer.
-struct FetchPass<'a> {
+struct FetchAttempt<'a> {
     consumer: &'a Consumer,
-    rules: Rules,
+    config: Rules,
     isolation: Isolation,
-    demand: Demand,
-    bytes: usize,
+    limits: Demand,
+    acquired_bytes: usize,
 }
 
-pub(super) fn isolation(settings: &QueueSettings) -> Isolation {
+pub(super) fn isolation_of(settings: &QueueSettings) -> Isolation {
     if settings.read_committed { Isolation::Committed } else { Isolation::ClientUncommitted }
 }
 
 impl Consumer {
-    /// Acquires records for the consumer, and waits up to `demand.wait` for enough of them. A newer fetch ends this one with an empty
-    /// result. If the future is dropped, the locks of its records expire.
-    pub async fn fetch(&self, demand: Demand) -> Fetched {
+    /// Serves a ShareFetch: acquires records from the consumer's queues (share partitions), and waits up to `limits.wait_max` for enough of them.
+    ///
+    /// A newer fetch ends this one with an empty result. If the future is dropped, the locks of its records expire.
+    pub async fn fetch(&self, limits: Demand) -> Fetched {
         let driver = &self.driver;
-        let fetch_number = self.begin_fetch();
-        let until = Deadline::after(demand.wait);
-        while self.fetch_number.load(Ordering::Acquire) == fetch_number {
-            let is_last = until.has_passed();
-            let mut sources = self.sources();
+        let sequence = self.begin_fetch();
+        let deadline = Deadline::after(limits.wait);
+        while self.fetch_sequence.load(Ordering::Acquire) == sequence {
+            let is_last_attempt = deadline.has_passed();
+            let mut queues = self.open_subscribed_queues();
             // Each fetch begins with a different queue, so that none starves.
-            let first = fetch_number.checked_rem(sources.len()).unwrap_or(0);
-            sources.rotate_left(first);
+            let first = sequence.checked_rem(queues.len()).unwrap_or(0);
+            queues.rotate_left(first);
 
-            // Taken before the pass, so that a record that arrives during it ends the wait.
-            let seen: Vec<(Arc<Partition>, Offset)> = ready(&sources)
+            // Taken before the attempt, so that a record that arrives during it ends the wait.
+            let high_watermarks: Vec<(Arc<Partition>, Offset)> = ready_queues(&queues)
                 .map(|queue| (queue.partition.clone(), queue.partition.high_watermark()))
                 .collect();
-            let rules = self.rules();
-            let isolation = isolation(&driver.node.group_settings(&self.group).queue);
-            let mut pass = FetchPass { consumer: self, rules, isolation, demand, bytes: 0 };
-            if !is_last && !pass.has_enough(&sources) {
+            let config = self.queue_config();
+            let isolation = isolation_of(&driver.node.group_settings(&self.group).queue);
+            let mut attempt =
+                FetchAttempt { consumer: self, config, isolation, limits, acquired_bytes: 0 };
+            if !is_last_attempt && !attempt.has_min_bytes(&queues) {
                 // Acquire nothing yet, but report failures.
-                sources.retain(|(_, source)| source.is_err());
+                queues.retain(|(_, queue_result)| queue_result.is_err());
             }
 
-            let mut fetched = pass.run(sources).await;
-            let in_bucket: Vec<_> = fetched
+            let mut fetched = attempt.acquire_from_all(queues).await;
+            // A read that waits for a download from tiered storage is no failure. The download ends the wait below.
+            let downloading: Vec<_> = fetched
                 .extract_if(.., |(_, outcome)| {
                     outcome.as_ref().is_err_and(ReadRefusal::awaits_bucket)
                 })
                 .collect();
-            let downloads: FuturesUnordered<_> = in_bucket
+            let downloads: FuturesUnordered<_> = downloading
                 .iter()
                 .filter_map(|(_, outcome)| outcome.as_ref().err())
-                .map(|refusal| refusal.retry())
+                .map(|error| error.retry())
                 .collect();
 
             // As in a plain fetch, a partition that does not exist does not end the wait.
-            if is_last || !fetched.iter().all(|(_, outcome)| is_unknown_partition(outcome)) {
+            if is_last_attempt || !fetched.iter().all(|(_, outcome)| is_unknown_partition(outcome))
+            {
                 return fetched;
             }
 
             tokio::select! {
-                () = self.woken.notified() => {}
-                () = wait_for_more(&seen) => {}
+                () = self.wakeup.notified() => {}
+                () = wait_for_more(&high_watermarks) => {}
                 (Some(()), _) = downloads.into_future() => {}
-                () = sleep_until(until) => {}
+                () = sleep_until(deadline) => {}
             }
         }
 
         // A newer fetch has begun. Pass on the notification that this one may have consumed.
-        self.woken.notify_one();
+        self.wakeup.notify_one();
         Fetched::new()
     }
 }
@@ -126,43 +133,46 @@ fn is_unknown_partition(outcome: &Result<Acquired, ReadRefusal>) -> bool {
     matches!(outcome, Err(ReadRefusal::Partition(error)) if error.is_unknown())
 }
 
-/// The queues among the sources that are loaded and verified.
-fn ready(sources: &[Source]) -> impl Iterator<Item = &Arc<LedQueue>> {
-    sources.iter().filter_map(|(_, source)| source.as_ref().ok()?.as_ref())
+/// The queues among these that are loaded and verified.
+fn ready_queues(queues: &[OpenedQueue]) -> impl Iterator<Item = &Arc<LeaderQueue>> {
+    queues.iter().filter_map(|(_, queue_result)| queue_result.as_ref().ok()?.as_ref())
 }
 
-impl FetchPass<'_> {
-    /// Whether the queues together have at least `bytes_min` to deliver. Data that is not in memory always counts as enough.
-    fn has_enough(&self, sources: &[Source]) -> bool {
-        let wanted = self.demand.bytes_min.min(self.demand.bytes_max);
-        let available = |queue: &Arc<LedQueue>| {
-            let from = self.next(queue, Offset::ZERO)?;
+impl FetchAttempt<'_> {
+    /// Whether the queues (share partitions) together have at least the fetch's minimum of bytes to deliver. Never waits for the disk: a read that fails, for example because its data is not in memory, counts as enough.
+    fn has_min_bytes(&self, queues: &[OpenedQueue]) -> bool {
+        let bytes_min = self.limits.bytes_min.min(self.limits.bytes_max);
+        let available_bytes = |queue: &Arc<LeaderQueue>| {
+            let from = self.next_offset(queue, Offset::ZERO)?;
+            let at_least_one_batch = false;
             let fetched = read(
                 &self.consumer.driver.replicas.downloads,
                 &queue.partition,
                 from,
-                wanted,
-                false,
+                bytes_min,
+                at_least_one_batch,
                 Wait::Never,
                 self.isolation,
             );
-            Some(fetched.map_or(wanted, |fetched| fetched.bytes_available))
+            Some(fetched.map_or(bytes_min, |fetched| fetched.bytes_available))
         };
-        wanted <= 1 || ready(sources).filter_map(available).sum::<usize>() >= wanted
+        bytes_min <= 1
+            || ready_queues(queues).filter_map(available_bytes).sum::<usize>() >= bytes_min
     }
 
     /// The first offset at or after `from` that the queue can offer this consumer.
-    fn next(&self, queue: &LedQueue, from: Offset) -> Option<Offset> {
-        queue.look(|machine| machine.next(from, &self.demand.allowance, &self.rules))?
+    fn next_offset(&self, queue: &LeaderQueue, from: Offset) -> Option<Offset> {
+        queue.with_machine(|machine| machine.next(from, &self.limits.allowance, &self.config))?
     }
 
-    /// Acquires records from each source in turn, and returns the queues that had records or failed.
-    async fn run(&mut self, sources: Vec<Source>) -> Fetched {
+    /// Acquires records from each queue (share partition) in turn, until the fetch's limits are reached. Returns the queues that had records or failed.
+    async fn acquire_from_all(&mut self, queues: Vec<OpenedQueue>) -> Fetched {
         let mut fetched = Fetched::new();
-        for (id, source) in sources {
+        for (id, queue_result) in queues {
             let mut acquired = Acquired::default();
-            let outcome = match source {
-                Ok(Some(queue)) => self.drain(&queue, &mut acquired).await,
+            let outcome = match queue_result {
+                Ok(Some(queue)) => self.acquire_from_queue(&queue, &mut acquired).await,
+                // The queue is still loading.
                 Ok(None) => Ok(()),
                 Err(error) => Err(error.into()),
             };
@@ -170,61 +180,65 @@ impl FetchPass<'_> {
                 // The next fetch reports a failure that came after these records.
                 _ if !acquired.deliveries.is_empty() => fetched.push((id, Ok(acquired))),
                 Ok(()) => {}
-                Err(refusal) => fetched.push((id, Err(refusal))),
+                Err(error) => fetched.push((id, Err(error))),
             }
         }
         fetched
     }
 
-    /// Acquires records of one queue until the demand is met, the queue has no more, or `SCANS_MAX` scans are done.
-    async fn drain(
+    /// Acquires records of one queue (share partition) for the consumer, until the fetch's limits are reached, the queue has no more, or `SCANS_MAX` scans are done.
+    async fn acquire_from_queue(
         &mut self,
-        queue: &LedQueue,
+        queue: &LeaderQueue,
         acquired: &mut Acquired,
     ) -> Result<(), ReadRefusal> {
-        let reading = queue.reading.lock().await;
+        let read_guard = queue.read_lock.lock().await;
         let mut cursor = Offset::ZERO;
         for _ in 0..SCANS_MAX {
-            let Some(from) = self.next(queue, cursor) else { return Ok(()) };
-            let found = match self.scan(&queue.partition, from).await {
+            let Some(from) = self.next_offset(queue, cursor) else { return Ok(()) };
+            let batches = match self.scan_batches(&queue.partition, from).await {
+                // The records were deleted. An empty batch at the log start makes the queue skip them.
                 Err(ReadRefusal::OutOfRange { start, .. }) if from < start => {
-                    vec![ScannedBatch { offsets: start..start, region: None, holes: 0 }]
+                    vec![ScannedBatch { offsets: start..start, region: None, missing_records: 0 }]
                 }
                 // This broker has become a follower, and truncated its log.
                 Err(ReadRefusal::OutOfRange { .. }) => return Ok(()),
                 other => other?,
             };
 
-            let Some(last) = found.last() else { return Ok(()) };
+            let Some(last) = batches.last() else { return Ok(()) };
             if !queue.is_current() {
                 return Ok(());
             }
             cursor = last.offsets.end;
 
-            let rules = self.rules;
-            let bytes_before = self.bytes;
-            queue.change(&rules, |machine| self.take(queue, machine, from, found, acquired));
-            queue.partition.count_out(self.bytes - bytes_before);
+            let config = self.config;
+            let bytes_before = self.acquired_bytes;
+            queue.update_machine(&config, |machine| {
+                self.acquire_batches(queue, machine, from, batches, acquired);
+            });
+            // Counts the bytes in the partition's metrics.
+            queue.partition.count_out(self.acquired_bytes - bytes_before);
         }
 
-        drop(reading);
+        drop(read_guard);
         // There is more to look at, so the fetch must not wait.
-        self.consumer.woken.notify_one();
+        self.consumer.wakeup.notify_one();
         tokio::task::yield_now().await;
         Ok(())
     }
 
-    /// Finds the batches from an offset on. Uses a thread for cold reads if they are not in memory.
-    async fn scan(
+    /// Finds the batches from an offset on, within what is left of the fetch's limits. If they are not in memory, repeats that on a thread that may wait for the disk.
+    async fn scan_batches(
         &self,
         partition: &Arc<Partition>,
         from: Offset,
     ) -> Result<Vec<ScannedBatch>, ReadRefusal> {
-        let scan = Scan {
+        let scan = BatchScan {
             from,
-            records: self.demand.allowance.left().min(self.rules.held_max),
-            bytes_max: self.demand.bytes_max.saturating_sub(self.bytes),
-            at_least_one: self.bytes == 0,
+            records_max: self.limits.allowance.left().min(self.config.held_max),
+            bytes_max: self.limits.bytes_max.saturating_sub(self.acquired_bytes),
+            at_least_one: self.acquired_bytes == 0,
             isolation: self.isolation,
         };
         let replicas = &self.consumer.driver.replicas;
@@ -232,7 +246,7 @@ impl FetchPass<'_> {
             Err(ReadRefusal::NotInMemory) => {
                 let downloads = replicas.downloads.clone();
                 let partition = partition.clone();
-                // Do not wait for a download, because the locks of the records already in this answer would expire meanwhile.
+                // Does not wait for a download from tiered storage, because the locks of the records already in this response would expire meanwhile.
                 downloaded(&replicas.cold_reads, Duration::ZERO, move || {
                     scan.run(&downloads, &partition, Wait::ForDisk)
                 })
@@ -242,27 +256,34 @@ impl FetchPass<'_> {
         }
     }
 
-    /// Acquires the records of batches that a scan from `at` has found, and adds their regions to the answer.
-    fn take(
+    /// Acquires the available records of `batches`, which a scan from `offset` has found, and adds the batches that have any to the response. `machine` is the state of `queue` (a share partition).
+    ///
+    /// Also skips what cannot be delivered, and counts the records that compaction has removed as dropped.
+    fn acquire_batches(
         &mut self,
-        queue: &LedQueue,
+        queue: &LeaderQueue,
         machine: &mut Queue,
-        mut at: Offset,
-        found: Vec<ScannedBatch>,
+        mut offset: Offset,
+        batches: Vec<ScannedBatch>,
         acquired: &mut Acquired,
     ) {
-        let when = (self.consumer.driver.node.env.clock.monotonic(), &self.rules);
-        let name = &self.consumer.name;
-        let allowance = &mut self.demand.allowance;
-        for ScannedBatch { offsets, region, holes } in found {
+        let time_and_config = (self.consumer.driver.node.env.clock.monotonic(), &self.config);
+        let consumer_id = &self.consumer.name;
+        let budget = &mut self.limits.allowance;
+        for ScannedBatch { offsets, region, missing_records } in batches {
             // Compaction leaves gaps between batches.
-            queue.pass(machine, at..offsets.start);
-            at = offsets.end;
-            let is_new = machine.end() < at;
+            queue.skip_missing(machine, offset..offsets.start);
+            offset = offsets.end;
+            let is_new = machine.end() < offset;
             let is_acquired = match region {
-                Some(_) => {
-                    machine.acquire(name, offsets, allowance, &mut acquired.deliveries, when)
-                }
+                Some(_) => machine.acquire(
+                    consumer_id,
+                    offsets,
+                    budget,
+                    &mut acquired.deliveries,
+                    time_and_config,
+                ),
+                // The batch is empty, a transaction marker, or aborted.
                 None => {
                     machine.skip(offsets);
                     false
@@ -270,16 +291,17 @@ impl FetchPass<'_> {
             };
 
             // Count the records that compaction has removed from a batch once, when the queue first passes the batch.
-            let is_first_pass = is_new && machine.end() >= at;
-            if holes > 0 && is_first_pass && queue.partition.config().cleanup.compact {
-                queue.missed.lock().compacted += holes;
+            let is_first_pass = is_new && machine.end() >= offset;
+            if missing_records > 0 && is_first_pass && queue.partition.config().cleanup.compact {
+                queue.drop_counts.lock().compacted += missing_records;
             }
 
             if !is_acquired {
                 continue;
             }
             let Some(region) = region else { continue };
-            self.bytes += region.len;
+            self.acquired_bytes += region.len;
+            // Adjacent batches are sent as one region of the file.
             match acquired.regions.last_mut().filter(|last| last.is_followed_by(&region)) {
                 Some(last) => last.len += region.len,
                 None => acquired.regions.push(region),

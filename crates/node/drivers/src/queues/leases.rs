@@ -16,26 +16,26 @@ use records::Offset;
 use records::delivery::QueueId;
 use tokio::sync::{Notify, Semaphore};
 
+use super::common::{ConsumerStyle, topic_id};
+use super::common::{IDLE_SWEEPS_MAX, SWEEP_PERIOD};
 use super::consumer::{Consumer, SettleError, TooManyQueues};
-use super::fetch::isolation;
-use super::led::LedQueue;
+use super::fetch::isolation_of;
+use super::leader_queue::LeaderQueue;
 use super::table::Queues;
-use super::terms::{ConsumerStyle, topic_id};
-use super::terms::{IDLE_SWEEPS_MAX, SWEEP_PERIOD};
 use replicas::entries::{Entry, Window};
 use replicas::error::{PartitionError, ReadRefusal};
 use replicas::read::{Isolation, wait_for_more};
 
-/// The most reads of one queue for one answer. A filter may match nothing, and other connections need the worker thread.
+/// The most reads of one queue for one response. A filter may match nothing, and other connections need the worker thread.
 const READS_MAX: usize = 32;
-/// How long a lease waits for a download from the bucket. A front end gives a leader two seconds for its answer.
+/// How long a lease waits for a download from tiered storage. A front end gives a leader two seconds for its response.
 const DOWNLOAD_WAIT: Duration = Duration::from_millis(500);
 
-/// An answer takes no further record once it has this size.
+/// A response takes no further record once it has this size.
+#[deprecated = "RN:pub:2887766:ANSWER_BYTES:LEASE_RESPONSE_BYTES"]
 pub const ANSWER_BYTES: usize = 1 << 20;
 
-/// The size of the cache of unpacked records that all queues hold for their next answers. It is also limited to a quarter of the
-/// budget.
+/// The size of the cache of unpacked records that all queues hold for their next responses. It is also limited to a quarter of the memory budget.
 const CACHE_BYTES: usize = 64 << 20;
 
 type ByGroupAndTopic = HashMap<(Arc<str>, TopicId), Arc<Subscription>>;
@@ -44,35 +44,40 @@ type ByGroupAndTopic = HashMap<(Arc<str>, TopicId), Arc<Subscription>>;
 #[derive(Debug)]
 pub struct Leases {
     queues: Arc<Queues>,
-    open: Mutex<ByGroupAndTopic>,
-    cache: Arc<Semaphore>,
+    subscriptions: Mutex<ByGroupAndTopic>,
+    cache_permits: Arc<Semaphore>,
 }
 
 /// One group's view of one topic on this broker.
 #[derive(Debug)]
+#[deprecated = "RN:pub:4876432:Subscription:LeaseSubscription"]
 pub struct Subscription {
     consumer: Consumer,
     topic: TopicId,
-    cache: Arc<Semaphore>,
+    cache_permits: Arc<Semaphore>,
     /// A queue wakes only one task of a consumer. That task wakes the others here.
-    woken: Notify,
+    wakeup: Notify,
     idle_sweeps: AtomicU32,
 }
 
 /// Decides about records by their content.
+#[deprecated = "RN:pub:2583054:Selector:RecordSelector"]
 pub trait Selector: Sync {
     /// Whether the group wants a record. Otherwise the record is done without a delivery.
     fn matches(&self, partition: i32, entry: &Entry) -> bool;
-    /// The line, or FIFO group, in which the record is delivered in order. `None` if it has no ordering key.
+    /// The hash of the record's ordering key. Records with the same one are delivered in order. `None` if it has no ordering key.
+    #[deprecated = "RN:pub:6857360:line:ordering_key"]
     fn line(&self, entry: &Entry) -> Option<Line>;
 }
 
 /// A record that was leased to a consumer.
 #[derive(Debug)]
+#[deprecated = "RN:pub:7299416:Leased:LeasedRecord"]
 pub struct Leased {
     /// Its partition.
     pub partition: i32,
     /// How often it was delivered, including this time.
+    #[deprecated = "RN:pub:9474482:count:delivery_count"]
     pub count: i16,
     /// The record.
     pub entry: Entry,
@@ -80,6 +85,7 @@ pub struct Leased {
 
 /// What becomes of a leased record.
 #[derive(Clone, Copy, Debug)]
+#[deprecated = "RN:pub:7440439:Disposal:LeaseUpdate"]
 pub enum Disposal {
     /// The lease ends.
     Settle(Verdict),
@@ -87,13 +93,13 @@ pub enum Disposal {
     Extend(Extension, Duration),
 }
 
-/// An answer that is being filled.
+/// A response that is being filled.
 struct LeaseBatch<'a> {
     lease: &'a Lease,
     selector: &'a dyn Selector,
     /// The key of a keyed queue.
     key: Option<&'a [u8]>,
-    rules: Rules,
+    config: Rules,
     records_max: usize,
     bytes: usize,
     leased: Vec<Leased>,
@@ -103,103 +109,113 @@ impl Leases {
     pub(crate) fn new(queues: Arc<Queues>) -> Leases {
         let bytes =
             CACHE_BYTES.min(usize::try_from(queues.replicas.budget.total() / 4).unwrap_or(0));
-        Leases { queues, open: Mutex::default(), cache: Arc::new(Semaphore::new(bytes)) }
+        Leases {
+            queues,
+            subscriptions: Mutex::default(),
+            cache_permits: Arc::new(Semaphore::new(bytes)),
+        }
     }
 
     /// Reserves `bytes` of the cache for records that another kind of queue keeps for its next deliveries. `None` if it is full.
     #[must_use]
+    #[deprecated = "RN:pub:6290507:keep_read:reserve_cache"]
     pub fn keep_read(&self, bytes: usize) -> Option<tokio::sync::OwnedSemaphorePermit> {
-        self.cache.clone().try_acquire_many_owned(bytes.try_into().ok()?).ok()
+        self.cache_permits.clone().try_acquire_many_owned(bytes.try_into().ok()?).ok()
     }
 
-    /// The subscription of a group to a topic, with these partitions added.
+    /// Returns the subscription that all consumers of a group share for leasing a topic's records, with these partitions added. Creates it if necessary, and restarts its idle time. A new one without partitions is not kept.
+    #[deprecated = "RN:pub:6722003:subscription:subscribe"]
     pub fn subscription(
         &self,
         group: &Arc<str>,
         topic: TopicId,
         partitions: &[i32],
     ) -> Result<Arc<Subscription>, TooManyQueues> {
-        let mut open = self.open.lock();
+        let mut subscriptions = self.subscriptions.lock();
         let key = (group.clone(), topic);
-        let subscription = open.get(&key).cloned().unwrap_or_else(|| {
+        let subscription = subscriptions.get(&key).cloned().unwrap_or_else(|| {
             let mut consumer = Consumer::new(self.queues.clone(), group.clone(), Holder::default());
             consumer.style = ConsumerStyle::Leases;
             Arc::new(Subscription {
                 consumer,
                 topic,
-                cache: self.cache.clone(),
-                woken: Notify::new(),
+                cache_permits: self.cache_permits.clone(),
+                wakeup: Notify::new(),
                 idle_sweeps: 0.into(),
             })
         });
 
         subscription.idle_sweeps.store(0, Ordering::Relaxed);
         for &partition in partitions {
-            subscription.consumer.subscribe(subscription.id(partition))?;
+            subscription.consumer.subscribe(subscription.queue_id(partition))?;
         }
         if !partitions.is_empty() {
-            open.entry(key).or_insert_with(|| subscription.clone());
+            subscriptions.entry(key).or_insert_with(|| subscription.clone());
         }
         Ok(subscription)
     }
 
-    /// Ends unused subscriptions, as long as the broker runs. A queue with leases stays open without one.
-    pub(crate) async fn sweep(&self) {
+    /// Periodically ends the subscriptions that have had no request for a while, as long as the broker runs. A queue (share partition) with leased records stays open without one.
+    pub(crate) async fn expire_subscriptions(&self) {
         loop {
             env::clock::sleep(SWEEP_PERIOD).await;
-            self.open.lock().retain(|_, subscription| {
-                subscription.consumer.verify();
+            self.subscriptions.lock().retain(|_, subscription| {
+                // Forces a write, which stores new leases and detects a reset of the queue.
+                subscription.consumer.verify_queues();
                 subscription.idle_sweeps.fetch_add(1, Ordering::Relaxed) < IDLE_SWEEPS_MAX
             });
         }
     }
 
-    /// Changes the lease of a record at once. The future waits until that is stored, and may be dropped.
+    /// Ends or extends the lease of the record at `offset` in a group's queue (share partition). `token` identifies the lease. The change takes effect at once. The future waits until it is stored, and may be dropped.
     ///
-    /// A new leader refuses this until it has loaded the leases.
+    /// A new leader fails with `NotLeader` until it has loaded the leases.
+    #[deprecated = "RN:pub:1592677:dispose:update_lease"]
     pub fn dispose(
         &self,
         group: &Arc<str>,
         id: QueueId,
         offset: Offset,
         token: i64,
-        disposal: Disposal,
+        update: Disposal,
     ) -> impl Future<Output = Result<(), SettleError>> + Send + use<> {
         let now = self.queues.node.env.clock.monotonic();
-        let rules = self.queues.queue_rules(group, ConsumerStyle::Leases);
+        let config = self.queues.queue_config(group, ConsumerStyle::Leases);
         let change = |machine: &mut Queue| {
-            let outcome = match disposal {
-                Disposal::Settle(verdict) => {
-                    machine.settle_lease((offset, token), verdict, (now, &rules))
+            let outcome = match update {
+                Disposal::Settle(acknowledgement) => {
+                    machine.settle_lease((offset, token), acknowledgement, (now, &config))
                 }
-                Disposal::Extend(why, time) => {
-                    machine.extend((offset, token), (why, now.saturating_add(time)), &rules)
-                }
+                Disposal::Extend(extension, duration) => machine.extend(
+                    (offset, token),
+                    (extension, now.saturating_add(duration)),
+                    &config,
+                ),
             };
             outcome.map(|()| machine.version())
         };
-        let load = || {
+        let open_queue = || {
             let subscription =
                 self.subscription(group, topic_id(id.topic), &[id.partition]).ok()?;
-            subscription.consumer.source(id).ok()?
+            subscription.consumer.open_subscribed_queue(id).ok()?
         };
 
-        let applied = if let Some(queue) = self.queues.find(group, id).or_else(load)
-            && let Some(outcome) = queue.change(&rules, change)
+        let applied = if let Some(queue) =
+            self.queues.find_open_queue(group, id).or_else(open_queue)
+            && let Some(outcome) = queue.update_machine(&config, change)
         {
             outcome.map(|version| (queue, version)).map_err(SettleError::from)
         } else {
             Err(PartitionError::NotLeader.into())
         };
-        self.queues.confirm(applied)
+        self.queues.await_stored(applied)
     }
 }
 
 impl Subscription {
-    /// Leases records from the partitions, in their order. Does not wait for records.
+    /// Leases up to `records_max` records to a consumer, from the partitions in their order. `selector` filters the records and finds their ordering keys. Does not wait for records.
     ///
-    /// With `is_strict`, a partition whose queue is still loading holds back the partitions after it.
-    /// The result is `None` if that happens before any record is leased.
+    /// With `is_strict`, a partition that is still loading or downloading holds back the partitions after it. The result is `None` if that happens before any record is leased.
     #[env::boxed]
     pub async fn lease(
         &self,
@@ -209,13 +225,13 @@ impl Subscription {
         records_max: usize,
         selector: &dyn Selector,
     ) -> Result<Option<Vec<Leased>>, ReadRefusal> {
-        // Only an empty answer waits for the bucket, because leases would run out meanwhile.
-        let began = env::clock::Deadline::after(Duration::ZERO);
+        // Only an empty response waits for tiered storage, because the leases of other records would run out meanwhile.
+        let started = env::clock::Deadline::after(Duration::ZERO);
         loop {
             match self.try_lease(partitions, is_strict, lease, records_max, selector).await {
-                Err(refusal) if refusal.awaits_bucket() && began.elapsed() < DOWNLOAD_WAIT => {
-                    let time_left = DOWNLOAD_WAIT.saturating_sub(began.elapsed());
-                    env::clock::timeout(time_left, refusal.retry()).await;
+                Err(error) if error.awaits_bucket() && started.elapsed() < DOWNLOAD_WAIT => {
+                    let time_left = DOWNLOAD_WAIT.saturating_sub(started.elapsed());
+                    env::clock::timeout(time_left, error.retry()).await;
                 }
                 Err(ReadRefusal::Downloading(_)) if is_strict => return Ok(None),
                 Err(ReadRefusal::Downloading(_)) => return Ok(Some(Vec::new())),
@@ -224,7 +240,9 @@ impl Subscription {
         }
     }
 
-    /// Makes one pass over the partitions for [`Subscription::lease`], without waiting for a download.
+    /// Makes one pass over the partitions, in their order, and leases up to `records_max` records. Does not wait for a download from tiered storage.
+    ///
+    /// With `is_strict`, stops at a partition that is still loading or downloading. Returns `None` if a loading one comes before any record.
     async fn try_lease(
         &self,
         partitions: &[i32],
@@ -233,23 +251,25 @@ impl Subscription {
         records_max: usize,
         selector: &dyn Selector,
     ) -> Result<Option<Vec<Leased>>, ReadRefusal> {
-        let rules = self.consumer.rules();
-        let key = self.key().map(str::as_bytes);
-        let mut answer =
-            LeaseBatch { lease, selector, key, rules, records_max, bytes: 0, leased: Vec::new() };
-        let sources: Vec<_> =
-            partitions.iter().map(|&partition| self.consumer.source(self.id(partition))).collect();
+        let config = self.consumer.queue_config();
+        let key = self.record_key().map(str::as_bytes);
+        let mut batch =
+            LeaseBatch { lease, selector, key, config, records_max, bytes: 0, leased: Vec::new() };
+        let queues: Vec<_> = partitions
+            .iter()
+            .map(|&partition| self.consumer.open_subscribed_queue(self.queue_id(partition)))
+            .collect();
 
         let mut failure = None;
         let mut is_held_back = false;
-        for source in sources {
-            if answer.is_full() {
+        for queue_result in queues {
+            if batch.is_full() {
                 break;
             }
-            match source {
+            match queue_result {
                 Ok(Some(queue)) => {
-                    if let Err(refusal) = self.drain(&queue, &mut answer).await {
-                        failure = Some(refusal);
+                    if let Err(read_error) = self.lease_from_queue(&queue, &mut batch).await {
+                        failure = Some(read_error);
                     }
                     if is_strict && matches!(failure, Some(ReadRefusal::Downloading(_))) {
                         break;
@@ -266,19 +286,20 @@ impl Subscription {
         }
 
         // If there are records, the next request reports the failure.
-        if answer.leased.is_empty() {
+        if batch.leased.is_empty() {
             if is_held_back {
                 return Ok(None);
             }
-            if let Some(refusal) = failure {
-                return Err(refusal);
+            if let Some(read_error) = failure {
+                return Err(read_error);
             }
         }
-        Ok(Some(answer.leased))
+        Ok(Some(batch.leased))
     }
 
-    /// Reads the records that are still leased to `holder` again, so that its repeated request gets the same records.
+    /// Reads the records that are still leased to `holder` from the log again, so that its retried request gets the same records.
     #[env::boxed]
+    #[deprecated = "RN:pub:3187101:repeat:reread_leased"]
     pub async fn repeat(
         &self,
         partitions: &[i32],
@@ -287,21 +308,26 @@ impl Subscription {
         let mut leased = Vec::new();
         let driver = &self.consumer.driver;
         for &partition in partitions {
-            let Some(queue) = driver.find(&self.consumer.group, self.id(partition)) else {
+            let Some(queue) =
+                driver.find_open_queue(&self.consumer.group, self.queue_id(partition))
+            else {
                 continue;
             };
             let mut window = Window::default();
-            for (offset, count) in queue.look(|it| it.leased_to(holder)).unwrap_or_default() {
+            for (offset, delivery_count) in
+                queue.with_machine(|machine| machine.leased_to(holder)).unwrap_or_default()
+            {
                 if !window.offsets.contains(&offset) {
                     window = driver
                         .replicas
                         .read_entries(&queue.partition, offset, self.isolation())
                         .await?;
                 }
+                // The record may have been deleted since.
                 if let Some(entry) = window.since(offset)
                     && entry.offset == offset
                 {
-                    leased.push(Leased::copy(partition, count, entry));
+                    leased.push(Leased::copy_from(partition, delivery_count, entry));
                 }
             }
         }
@@ -311,43 +337,50 @@ impl Subscription {
     /// Waits until one of the partitions may have a record to lease.
     pub async fn wait(&self, partitions: &[i32]) {
         loop {
-            let mut woken_by_other_task = pin!(self.woken.notified());
+            // Registered before the check, so that no wakeup is missed.
+            let mut woken_by_other_task = pin!(self.wakeup.notified());
             woken_by_other_task.as_mut().enable();
 
-            let rules = self.consumer.rules();
+            let config = self.consumer.queue_config();
             let isolation = self.isolation();
-            let mut seen = Vec::new();
+            let mut high_watermarks = Vec::new();
             for &partition in partitions {
-                let Ok(Some(queue)) = self.consumer.source(self.id(partition)) else { continue };
-                seen.push((queue.partition.clone(), queue.partition.high_watermark()));
-                if self.readable(&queue, &rules, isolation).is_some() {
+                let Ok(Some(queue)) = self.consumer.open_subscribed_queue(self.queue_id(partition))
+                else {
+                    continue;
+                };
+                high_watermarks.push((queue.partition.clone(), queue.partition.high_watermark()));
+                if self.next_leasable_offset(&queue, &config, isolation).is_some() {
                     return;
                 }
             }
 
             tokio::select! {
-                () = self.consumer.woken.notified() => self.woken.notify_waiters(),
+                // A queue wakes only one of the tasks that share this subscription, so that one wakes the others.
+                () = self.consumer.wakeup.notified() => self.wakeup.notify_waiters(),
                 () = woken_by_other_task => {}
-                () = wait_for_more(&seen) => {}
+                () = wait_for_more(&high_watermarks) => {}
             }
         }
     }
 
-    /// Leases records of one queue until the answer is full or the queue has none. Caches what it has read for the next answer.
-    async fn drain(
+    /// Leases records of one queue (share partition) until `batch` is full, the queue has none, or `READS_MAX` reads are done. Keeps the window of records that it has read last for the next call, if the cache has space.
+    async fn lease_from_queue(
         &self,
-        queue: &LedQueue,
-        answer: &mut LeaseBatch<'_>,
+        queue: &LeaderQueue,
+        batch: &mut LeaseBatch<'_>,
     ) -> Result<(), ReadRefusal> {
         let driver = &self.consumer.driver;
-        let rules = answer.rules;
+        let config = batch.config;
         let isolation = self.isolation();
-        let mut cached = queue.reading.lock().await;
+        let mut cached = queue.read_lock.lock().await;
         let mut window = cached.take().map(|(window, _)| window).unwrap_or_default();
 
         for _ in 0..READS_MAX {
-            let Some(from) = self.readable(queue, &rules, isolation) else { return Ok(()) };
-            if answer.is_full() {
+            let Some(from) = self.next_leasable_offset(queue, &config, isolation) else {
+                return Ok(());
+            };
+            if batch.is_full() {
                 break;
             }
 
@@ -358,48 +391,60 @@ impl Subscription {
             if window.offsets.is_empty() || !queue.is_current() {
                 return Ok(());
             }
-            queue.change(&rules, |machine| answer.take(queue, machine, &window));
+            queue.update_machine(&config, |machine| {
+                batch.lease_from_window(queue, machine, &window);
+            });
         }
 
         let bytes = u32::try_from(window.bytes).unwrap_or(u32::MAX);
-        let permit = self.cache.clone().try_acquire_many_owned(bytes);
+        let permit = self.cache_permits.clone().try_acquire_many_owned(bytes);
         *cached = permit.ok().map(|permit| (window, permit));
         Ok(())
     }
 
-    /// The next offset that a queue would lease, if the log has reached it. A keyed queue first skips the records of other keys.
-    fn readable(&self, queue: &LedQueue, rules: &Rules, isolation: Isolation) -> Option<Offset> {
-        let mut at = queue.look(|machine| machine.candidate(rules))??;
-        if let Some(key) = self.key() {
-            let other_keys = at..self.consumer.driver.indexes.next(queue, key, at)?;
-            at = queue.change(rules, |machine| {
+    /// The next offset that a queue (share partition) would lease, if the log has reached it. A queue that takes only the records of one key first skips those of other keys.
+    fn next_leasable_offset(
+        &self,
+        queue: &LeaderQueue,
+        config: &Rules,
+        isolation: Isolation,
+    ) -> Option<Offset> {
+        let mut offset = queue.with_machine(|machine| machine.candidate(config))??;
+        if let Some(key) = self.record_key() {
+            let other_keys =
+                offset..self.consumer.driver.key_indexes.next_offset_of_key(queue, key, offset)?;
+            offset = queue.update_machine(config, |machine| {
                 let deleted_end = other_keys.end.min(queue.partition.log_start());
-                queue.pass(machine, other_keys.start..deleted_end);
+                queue.skip_missing(machine, other_keys.start..deleted_end);
                 machine.skip(other_keys);
-                machine.candidate(rules)
+                machine.candidate(config)
             })??;
         }
-        (at < isolation.end(&queue.partition)).then_some(at)
+        (offset < isolation.end(&queue.partition)).then_some(offset)
     }
 
     /// The record key that a keyed queue is limited to.
-    fn key(&self) -> Option<&str> {
+    fn record_key(&self) -> Option<&str> {
         keyed::key_of(&self.consumer.group)
     }
 
-    fn id(&self, partition: i32) -> QueueId {
+    fn queue_id(&self, partition: i32) -> QueueId {
         QueueId { topic: self.topic.0.into_bytes(), partition }
     }
 
     fn isolation(&self) -> Isolation {
-        isolation(&self.consumer.driver.node.group_settings(&self.consumer.group).leases)
+        isolation_of(&self.consumer.driver.node.group_settings(&self.consumer.group).leases)
     }
 }
 
 impl Leased {
-    /// Copies the record, so that a small answer does not keep large batches in memory.
-    fn copy(partition: i32, count: i16, entry: &Entry) -> Leased {
-        Leased { partition, count, entry: Entry { bytes: entry.bytes.to_vec().into(), ..*entry } }
+    /// Copies the record, so that a small response does not keep large batches in memory.
+    fn copy_from(partition: i32, delivery_count: i16, entry: &Entry) -> Leased {
+        Leased {
+            partition,
+            count: delivery_count,
+            entry: Entry { bytes: entry.bytes.to_vec().into(), ..*entry },
+        }
     }
 }
 
@@ -408,28 +453,35 @@ impl LeaseBatch<'_> {
         self.leased.len() >= self.records_max || self.bytes >= ANSWER_BYTES
     }
 
-    /// Leases records from a window of the log until the answer is full. Skips gaps, other keys and what the filter rejects.
-    fn take(&mut self, queue: &LedQueue, machine: &mut Queue, window: &Window) {
+    /// Leases records from `window`, a range of the log that was just read, until this batch is full. `machine` is the state of `queue` (a share partition). Skips gaps, the records of other keys, and what the filter rejects.
+    fn lease_from_window(&mut self, queue: &LeaderQueue, machine: &mut Queue, window: &Window) {
         let partition = queue.id.partition;
         while !self.is_full()
-            && let Some(at) =
-                machine.candidate(&self.rules).filter(|at| window.offsets.contains(at))
+            && let Some(offset) =
+                machine.candidate(&self.config).filter(|offset| window.offsets.contains(offset))
         {
-            match window.since(at) {
-                None => queue.pass(machine, at..window.offsets.end),
-                Some(entry) if entry.offset > at => queue.pass(machine, at..entry.offset),
+            match window.since(offset) {
+                None => queue.skip_missing(machine, offset..window.offsets.end),
+                Some(entry) if entry.offset > offset => {
+                    queue.skip_missing(machine, offset..entry.offset);
+                }
                 Some(entry) if self.key.is_some() && entry.record().key != self.key => {
-                    machine.skip(at..at.next());
+                    machine.skip(offset..offset.next());
                 }
                 // A record below the queue's end has passed a filter before, so a new filter does not drop it.
-                Some(entry) if at >= machine.end() && !self.selector.matches(partition, entry) => {
-                    machine.skip(at..at.next());
+                Some(entry)
+                    if offset >= machine.end() && !self.selector.matches(partition, entry) =>
+                {
+                    machine.skip(offset..offset.next());
                 }
                 Some(entry) => {
-                    let line = self.selector.line(entry);
-                    if let Some(count) = machine.lease(line, self.lease, &self.rules) {
+                    let ordering_key = self.selector.line(entry);
+                    // A record that has to wait behind an earlier one of its ordering key gets no lease.
+                    if let Some(delivery_count) =
+                        machine.lease(ordering_key, self.lease, &self.config)
+                    {
                         self.bytes += entry.bytes.len();
-                        self.leased.push(Leased::copy(partition, count, entry));
+                        self.leased.push(Leased::copy_from(partition, delivery_count, entry));
                     }
                 }
             }

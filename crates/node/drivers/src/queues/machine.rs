@@ -25,6 +25,7 @@ impl Machine for StateShard {
     type Reply = Vec<StateOutcome>;
     type Task = Checkpoint;
 
+    /// Reports, for each requested partition, the offsets that the stored queues (share partitions) have not finished (their claims).
     fn report_claims(&self, report: &mut crate::claims::ClaimsReport) {
         for (name, id, epoch, unfinished) in self.claims() {
             let partition = (metadata::TopicId(uuid::Uuid::from_bytes(id.topic)), id.partition);
@@ -49,20 +50,21 @@ impl Machine for StateShard {
 
     fn begin(&mut self, _: Duration) {}
 
+    /// Applies an operation to the stored state of queues (share partitions). Tells operators if that has met a size limit.
     fn take(
         &mut self,
         _: Duration,
-        wall: Timestamp,
+        wall_time: Timestamp,
         token: Token,
         request: StateRequest,
     ) -> Step<Self> {
-        let effects = self.handle(wall, request);
+        let effects = self.handle(wall_time, request);
         if effects.has_met_limit {
-            let limit =
+            let message =
                 "a partition of __share_group_state is full, or a group has its share of it";
-            replicas::refusals::note("kafka", &limit);
+            replicas::refusals::note("kafka", &message);
         }
-        step(effects, Some(token))
+        to_step(effects, Some(token))
     }
 
     fn deadline(&self) -> Option<Duration> {
@@ -70,7 +72,7 @@ impl Machine for StateShard {
     }
 
     fn run_timers(&mut self, _: Duration, _: Timestamp) -> Step<Self> {
-        step(StateEffects::default(), None)
+        to_step(StateEffects::default(), None)
     }
 
     fn end(&mut self, _: Unavailable) -> Vec<(Token, Self::Reply)> {
@@ -81,25 +83,25 @@ impl Machine for StateShard {
         request.operation != StateOperation::Summarize
     }
 
-    fn refuse(request: &StateRequest, why: Unavailable) -> Self::Reply {
-        vec![Err(error(why)); request.queues.len()]
+    fn refuse(request: &StateRequest, cause: Unavailable) -> Self::Reply {
+        vec![Err(to_state_error(cause)); request.queues.len()]
     }
 
-    fn replace(reply: Self::Reply, why: Unavailable) -> Self::Reply {
-        reply.into_iter().map(|outcome| outcome.and(Err(error(why)))).collect()
+    fn replace(reply: Self::Reply, cause: Unavailable) -> Self::Reply {
+        reply.into_iter().map(|outcome| outcome.and(Err(to_state_error(cause)))).collect()
     }
 }
 
-/// Converts the effects of the state machine into a step for the driver. With `token`, the outcomes are the reply to that request.
-pub(super) fn step(effects: StateEffects, token: Option<Token>) -> Step<StateShard> {
+/// Converts the effects of the state machine into a step for the coordinator. With `token`, the outcomes are the reply to that request.
+pub(super) fn to_step(effects: StateEffects, token: Option<Token>) -> Step<StateShard> {
     let StateEffects { records, outcomes, checkpoint, .. } = effects;
     let checkpoint = checkpoint.and_then(|count| i64::try_from(count).ok()).map(Checkpoint);
     let replies = Vec::from_iter(token.map(|token| (token, outcomes)));
     Step { records, transaction: None, replies, barrier: true, tasks: Vec::from_iter(checkpoint) }
 }
 
-fn error(why: Unavailable) -> StateError {
-    match why {
+fn to_state_error(error: Unavailable) -> StateError {
+    match error {
         Unavailable::NotCoordinator => StateError::NotCoordinator,
         Unavailable::Loading => StateError::Loading,
         Unavailable::NotAvailable => StateError::Unavailable,

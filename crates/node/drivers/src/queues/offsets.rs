@@ -11,21 +11,20 @@ use metadata::NodeId;
 use records::Offset;
 use records::delivery::{Progress, QueueId, QueueState, StateError, StateOperation};
 
+use super::common::topic_id;
 use super::table::Queues;
-use super::terms::topic_id;
 use crate::groups::{GroupError, ShareChange, ShareTopic};
 use replicas::TopicRef;
 use replicas::offsets::{OffsetAt, find};
 use replicas::read::Isolation;
 
 /// The pause while the shard with the state is loading or moving.
-const RETRY_AFTER: Duration = Duration::from_millis(20);
+const RETRY_BACKOFF: Duration = Duration::from_millis(20);
 
 type TopicPartition = (Arc<str>, i32);
 
 impl Queues {
-    /// The state of queues without its ranges, and how many records of each are not done, if that is known.
-    /// `None` selects all queues of the group. Partitions that do not exist are left out.
+    /// Describes a share group's queues (share partitions): the stored state of each without its ranges, and its lag, if that is known. `None` selects all queues of the group. Partitions that do not exist are left out.
     #[env::boxed]
     pub async fn describe_queues(
         &self,
@@ -36,43 +35,42 @@ impl Queues {
             Err(GroupError::GroupIdNotFound) => return Ok(Vec::new()),
             other => other?.topics,
         };
-        let asked = match queues {
+        let request = match queues {
             Some(queues) => queues.into_iter().map(QueueState::of).collect(),
-            None => self.queues_of(&topics),
+            None => self.all_queues_of(&topics),
         };
         let states =
-            self.queue_state_with_retries(group, StateOperation::Summarize, &asked).await?;
-        let log_offsets = self.log_offsets_at_leaders(&states).await;
+            self.call_coordinator_with_retries(group, StateOperation::Summarize, &request).await?;
+        let log_offsets = self.fetch_log_ranges(&states).await;
 
         // Deleted records do not count as lag. Only the full state, with its ranges, tells how many of the remaining records are done.
-        let is_trimmed = |it: &&QueueState| {
-            it.done > 0
-                && log_offsets.get(&it.id).is_some_and(|offsets| Some(offsets.start) > it.start)
+        let is_trimmed = |state: &&QueueState| {
+            state.done > 0
+                && log_offsets
+                    .get(&state.id)
+                    .is_some_and(|offsets| Some(offsets.start) > state.start)
         };
         let trimmed: Vec<_> =
-            states.iter().filter(is_trimmed).map(|it| QueueState::of(it.id)).collect();
+            states.iter().filter(is_trimmed).map(|state| QueueState::of(state.id)).collect();
         let full_states = if trimmed.is_empty() {
             Vec::new()
         } else {
             // An open without a leader epoch only reads the state, and does not fence the queue's leader.
-            self.queue_state_with_retries(group, StateOperation::Open, &trimmed).await?
+            self.call_coordinator_with_retries(group, StateOperation::Open, &trimmed).await?
         };
         let with_lag = |state: QueueState| {
             let lag = log_offsets.get(&state.id).zip(state.start).map(|(offsets, start)| {
                 let from = start.max(offsets.start);
-                let full_state = full_states.iter().find(|it| it.id == state.id);
-                (offsets.end
-                    - from
-                    - full_state.map_or(state.done.into(), |it| done_from(it, from)))
-                .max(0)
+                let full_state = full_states.iter().find(|full| full.id == state.id);
+                let done = full_state.map_or(state.done.into(), |full| count_done_from(full, from));
+                (offsets.end - from - done).max(0)
             });
             (state, lag)
         };
         Ok(states.into_iter().map(with_lag).collect())
     }
 
-    /// Sets the start of queues and forgets their progress. Creates the group if necessary. It must have no
-    /// members.
+    /// Sets the start offsets of a share group's queues (share partitions), and forgets their progress. Creates the group if necessary. It must have no members.
     #[env::boxed]
     pub async fn reset_queues(&self, group: &str, starts: &[QueueState]) -> Result<(), GroupError> {
         let image = self.node.image();
@@ -85,7 +83,8 @@ impl Queues {
 
         let topics = topics.collect::<BTreeMap<_, _>>().into_values().collect();
         self.groups.share_topics(group, ShareChange::Add(topics)).await?;
-        let reset_count = self.replace_queues(group, StateOperation::Reset, starts).await?.len();
+        let reset_count =
+            self.overwrite_queue_state(group, StateOperation::Reset, starts).await?.len();
         if reset_count == starts.len() {
             Ok(())
         } else {
@@ -94,26 +93,33 @@ impl Queues {
         }
     }
 
-    /// Removes topics from a group without members. Returns those that the group had.
+    /// Deletes a share group's progress in the topics that `is_selected` accepts, and removes them from the group. Returns those topics. Fails if the group has members.
     pub async fn delete_queues(
         &self,
         group: &str,
-        which: impl Fn(&str) -> bool,
+        is_selected: impl Fn(&str) -> bool,
     ) -> Result<Vec<ShareTopic>, GroupError> {
-        let mut known = self.groups.share_topics(group, ShareChange::None).await?;
-        if !known.is_empty {
+        let mut group_topics = self.groups.share_topics(group, ShareChange::None).await?;
+        if !group_topics.is_empty {
             return Err(GroupError::NonEmptyGroup);
         }
-        known.topics.retain(|topic| which(&topic.name));
-        self.replace_queues(group, StateOperation::Delete, &self.queues_of(&known.topics)).await?;
-        let ids = known.topics.iter().map(|topic| topic.id).collect();
+        group_topics.topics.retain(|topic| is_selected(&topic.name));
+        self.overwrite_queue_state(
+            group,
+            StateOperation::Delete,
+            &self.all_queues_of(&group_topics.topics),
+        )
+        .await?;
+        let ids = group_topics.topics.iter().map(|topic| topic.id).collect();
         self.groups.share_topics(group, ShareChange::Remove(ids)).await?;
-        Ok(known.topics)
+        Ok(group_topics.topics)
     }
 
-    /// Deletes an anchored queue.
+    /// Deletes the stored progress of a queue that belongs to no group, such as that of an AMQP queue or an MQTT shared subscription.
     pub async fn delete_anchored(&self, name: &str, id: QueueId) -> Result<(), GroupError> {
-        self.replace_queues(name, StateOperation::Delete, &[QueueState::of(id)]).await.map(drop)
+        self.overwrite_queue_state(name, StateOperation::Delete, &[QueueState::of(id)])
+            .await
+            .map(drop)
     }
 
     /// Deletes the queues of a group that is about to be deleted, if it is a share group.
@@ -124,11 +130,12 @@ impl Queues {
         }
     }
 
-    /// All partitions that the topics have now.
-    fn queues_of(&self, topics: &[ShareTopic]) -> Vec<QueueState> {
+    /// An empty state for the queue (share partition) of each partition that the topics have now, as a request names them.
+    fn all_queues_of(&self, topics: &[ShareTopic]) -> Vec<QueueState> {
         let image = self.node.image();
         let queues = topics.iter().flat_map(|topic| {
-            let count = image.topic_by_id(topic_id(topic.id)).map_or(0, |it| it.partitions.len());
+            let count =
+                image.topic_by_id(topic_id(topic.id)).map_or(0, |topic| topic.partitions.len());
             (0..)
                 .take(count)
                 .map(|partition| QueueState::of(QueueId { topic: topic.id, partition }))
@@ -136,69 +143,71 @@ impl Queues {
         queues.collect()
     }
 
-    /// Runs an operation on the stored state of queues, and retries until the write timeout while the shard is unavailable. Leaves out
-    /// partitions that do not exist.
-    pub(super) async fn queue_state_with_retries(
+    /// Runs an operation on the stored state of a group's queues (share partitions), and retries until the write timeout while their coordinator is unavailable. Leaves out partitions that do not exist.
+    pub(super) async fn call_coordinator_with_retries(
         &self,
         group: &str,
         operation: StateOperation,
         queues: &[QueueState],
     ) -> Result<Vec<QueueState>, GroupError> {
-        let until = Deadline::after(self.node.config().share_write_timeout);
+        let deadline = Deadline::after(self.node.config().share_write_timeout);
         loop {
-            let outcomes = self.queue_state(group, operation, queues).await.into_iter();
-            match outcomes.filter(|it| *it != Err(StateError::UnknownPartition)).collect() {
+            let outcomes = self.call_coordinator(group, operation, queues).await.into_iter();
+            match outcomes.filter(|outcome| *outcome != Err(StateError::UnknownPartition)).collect()
+            {
                 Ok(states) => return Ok(states),
                 Err(StateError::Invalid) => return Err(GroupError::InvalidRequest),
-                Err(_) if until.has_passed() => return Err(GroupError::CoordinatorNotAvailable),
-                Err(_) => env::clock::sleep(RETRY_AFTER).await,
+                Err(_) if deadline.has_passed() => return Err(GroupError::CoordinatorNotAvailable),
+                Err(_) => env::clock::sleep(RETRY_BACKOFF).await,
             }
         }
     }
 
-    /// The offsets from the log start to the high watermark of each queue's partition. Leaves out those whose leader does not answer.
-    async fn log_offsets_at_leaders(
-        &self,
-        queues: &[QueueState],
-    ) -> HashMap<QueueId, Range<Offset>> {
+    /// Asks the leaders for the offsets from the log start to the high watermark of each queue's partition. Leaves out those whose leader does not respond.
+    async fn fetch_log_ranges(&self, queues: &[QueueState]) -> HashMap<QueueId, Range<Offset>> {
         let image = self.node.image();
         let mut by_leader: BTreeMap<NodeId, (Vec<QueueId>, Vec<TopicPartition>)> = BTreeMap::new();
         for &QueueState { id, .. } in queues {
             if let Some(topic) = image.topic_by_id(topic_id(id.topic))
-                && let Some(leader) = topic.partition(id.partition).and_then(|it| it.leader)
+                && let Some(leader) =
+                    topic.partition(id.partition).and_then(|partition| partition.leader)
             {
-                by_leader
-                    .entry(leader)
-                    .or_default()
-                    .extend([(id, (topic.name.clone(), id.partition))]);
+                let (ids, partitions) = by_leader.entry(leader).or_default();
+                ids.push(id);
+                partitions.push((topic.name.clone(), id.partition));
             }
         }
 
-        let mut ends = HashMap::new();
+        let mut log_ranges = HashMap::new();
         for (leader, (ids, partitions)) in by_leader {
             let request = crate::requests::LogRanges(partitions);
-            let found = self
+            let response = self
                 .node
                 .link()
-                .call(leader, &request, crate::requests::ANSWER_WITHIN)
+                .call(leader, &request, crate::requests::NODE_TIMEOUT)
                 .await
                 .unwrap_or_default();
-            ends.extend(ids.into_iter().zip(found).filter_map(|(id, end)| Some((id, end?))));
+            log_ranges
+                .extend(ids.into_iter().zip(response).filter_map(|(id, range)| Some((id, range?))));
         }
-        ends
+        log_ranges
     }
 
     /// The range from the log start to the high watermark. `None` unless this node leads the partition.
-    pub(crate) fn led_log_range(&self, (topic, number): &TopicPartition) -> Option<Range<Offset>> {
-        let partition = self.replicas.topic(TopicRef::Name(topic)).ok()?.partition(*number).ok()?;
+    pub(crate) fn leader_log_range(
+        &self,
+        (topic, index): &TopicPartition,
+    ) -> Option<Range<Offset>> {
+        let partition = self.replicas.topic(TopicRef::Name(topic)).ok()?.partition(*index).ok()?;
         let end = find(&partition, OffsetAt::Latest, Isolation::Uncommitted).ok()?.offset?;
         Some(partition.log_start()..end)
     }
 }
 
-/// How many records from an offset on are done.
-fn done_from(state: &QueueState, from: Offset) -> i64 {
-    let done = state.ranges.iter().filter(|it| it.progress == Progress::Done);
+/// Counts the records from an offset on that are done in a queue's stored state.
+fn count_done_from(state: &QueueState, from: Offset) -> i64 {
+    let done = state.ranges.iter().filter(|range| range.progress == Progress::Done);
     let below_start = state.start.map_or(0, |start| (start - from).max(0));
-    below_start + done.map(|it| (it.offsets.end - it.offsets.start.max(from)).max(0)).sum::<i64>()
+    below_start
+        + done.map(|range| (range.offsets.end - range.offsets.start.max(from)).max(0)).sum::<i64>()
 }

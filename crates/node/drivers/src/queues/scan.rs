@@ -26,10 +26,10 @@ const FIRST_READ_BYTES: usize = 64 * 1024;
 
 /// The range and the limits of one scan.
 #[derive(Clone, Copy)]
-pub(super) struct Scan {
+pub(super) struct BatchScan {
     pub(super) from: Offset,
     /// The scan ends with the batch in which it reaches this number of records.
-    pub(super) records: i64,
+    pub(super) records_max: i64,
     pub(super) bytes_max: usize,
     pub(super) at_least_one: bool,
     pub(super) isolation: Isolation,
@@ -41,71 +41,78 @@ pub(super) struct ScannedBatch {
     /// `None` if it has nothing to deliver: it is empty, a transaction marker, or aborted.
     pub(super) region: Option<Region>,
     /// How many of its offsets have no record. Compaction leaves such holes, and so do hidden records.
-    pub(super) holes: i64,
+    pub(super) missing_records: i64,
 }
 
-impl Scan {
-    /// Finds the batches from `from` on, in order. The log has no other record between `from` and the last of them.
+impl BatchScan {
+    /// Finds the batches of a partition from `self.from` on, in order, up to the scan's limits. The log has no other record between that offset and the last of them. `downloads` caches reads from tiered storage.
     pub(super) fn run(
         self,
         downloads: &Cache,
         partition: &Arc<Partition>,
         wait: Wait,
     ) -> Result<Vec<ScannedBatch>, ReadRefusal> {
-        let mut found = Vec::new();
-        let mut records = 0;
+        let mut batches = Vec::new();
+        let mut record_count = 0;
         let mut from = self.from;
         let mut bytes_left = self.bytes_max.min(SCAN_BYTES_MAX);
-        let mut step = FIRST_READ_BYTES;
+        let mut read_bytes = FIRST_READ_BYTES;
         loop {
-            let bytes_max = step.min(bytes_left);
-            let at_least_one = self.at_least_one && found.is_empty();
+            let bytes_max = read_bytes.min(bytes_left);
+            let at_least_one = self.at_least_one && batches.is_empty();
             let outcome =
                 read(downloads, partition, from, bytes_max, at_least_one, wait, self.isolation);
             let fetched = match outcome {
                 Ok(fetched) => fetched,
                 Err(ReadRefusal::NotInMemory) => return Err(ReadRefusal::NotInMemory),
                 // The next scan reports a failure that came after these batches.
-                Err(_) if !found.is_empty() => return Ok(found),
-                Err(refusal) => return Err(refusal),
+                Err(_) if !batches.is_empty() => return Ok(batches),
+                Err(error) => return Err(error),
             };
 
-            let is_last = !fetched.is_cut || bytes_max == bytes_left;
+            let is_last_read = !fetched.is_cut || bytes_max == bytes_left;
             from = from.max(fetched.slice.next);
             bytes_left = bytes_left.saturating_sub(fetched.slice.len());
-            self.collect(fetched, wait, &mut found, &mut records)?;
-            if is_last || records >= self.records {
-                return Ok(found);
+            self.collect_batches(fetched, wait, &mut batches, &mut record_count)?;
+            if is_last_read || record_count >= self.records_max {
+                return Ok(batches);
             }
-            step *= 4;
+            // The log verifies all that it returns, and a consumer often takes few records. So the reads start small.
+            read_bytes *= 4;
         }
     }
 
-    /// Adds the batches of one read to `found`, and counts their records, until there are enough.
-    fn collect(
+    /// Adds the batches of one read to `batches`, and their records to `record_count`, until there are enough. Loads only the batch headers, so that the records are not copied.
+    fn collect_batches(
         self,
         mut fetched: Fetched,
         wait: Wait,
-        found: &mut Vec<ScannedBatch>,
-        records: &mut i64,
+        batches: &mut Vec<ScannedBatch>,
+        record_count: &mut i64,
     ) -> Result<(), ReadRefusal> {
+        // The order that `is_aborted` needs.
         fetched.aborted.sort_unstable_by_key(|aborted| (aborted.producer_id, aborted.last));
-        for mut rest in fetched.slice.regions {
-            let mut window = Bytes::new();
-            let mut last_len = usize::MAX;
-            while rest.len > 0 && *records < self.records {
-                if window.len() < HEADER_LEN {
-                    let wanted =
-                        if last_len <= SMALL_BATCH_BYTES { WINDOW_BYTES } else { HEADER_LEN };
-                    window = load(&rest.prefix(wanted), wait)?;
+        for mut remaining in fetched.slice.regions {
+            let mut buffer = Bytes::new();
+            let mut previous_batch_len = usize::MAX;
+            while remaining.len > 0 && *record_count < self.records_max {
+                if buffer.len() < HEADER_LEN {
+                    // After a small batch, one larger read costs less than a read for each header.
+                    let load_bytes = if previous_batch_len <= SMALL_BATCH_BYTES {
+                        WINDOW_BYTES
+                    } else {
+                        HEADER_LEN
+                    };
+                    buffer = load(&remaining.prefix(load_bytes), wait)?;
                 }
 
-                let header = BatchHeader::parse(&window).ok().filter(|header| {
-                    header.size_in_bytes() <= rest.len && header.next_offset() <= fetched.slice.next
+                let header = BatchHeader::parse(&buffer).ok().filter(|header| {
+                    header.size_in_bytes() <= remaining.len
+                        && header.next_offset() <= fetched.slice.next
                 });
                 let Some(header) = header else {
-                    let what = format!("a batch at or after offset {} is damaged", self.from);
-                    return Err(ReadRefusal::Damaged(what));
+                    let message = format!("a batch at or after offset {} is damaged", self.from);
+                    return Err(ReadRefusal::Damaged(message));
                 };
 
                 let len = header.size_in_bytes();
@@ -114,22 +121,22 @@ impl Scan {
                     !header.attributes.is_control() && !is_aborted(&header, &fetched.aborted);
                 let has_records = is_data && header.record_count > 0;
                 if has_records {
-                    *records += offsets.end - offsets.start;
+                    *record_count += offsets.end - offsets.start;
                 }
 
-                let region = has_records.then(|| rest.prefix(len));
-                let holes =
+                let region = has_records.then(|| remaining.prefix(len));
+                let missing_records =
                     header.next_offset() - header.base_offset - i64::from(header.record_count);
-                found.push(ScannedBatch {
+                batches.push(ScannedBatch {
                     offsets,
                     region,
-                    holes: if is_data { holes } else { 0 },
+                    missing_records: if is_data { missing_records } else { 0 },
                 });
 
-                last_len = len;
-                window = window.slice(len.min(window.len())..);
-                rest.position += len as u64;
-                rest.len -= len;
+                previous_batch_len = len;
+                buffer = buffer.slice(len.min(buffer.len())..);
+                remaining.position += len as u64;
+                remaining.len -= len;
             }
         }
         Ok(())

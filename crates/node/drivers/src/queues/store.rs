@@ -10,12 +10,12 @@ use coordinators::queue::{StateRequest, keyed};
 use records::LeaderEpoch;
 use records::delivery::{QueueId, QueueState, StateError, StateOperation, StateOutcome};
 
-use super::machine::{Checkpoint, step};
+use super::common::topic_id;
+use super::machine::{Checkpoint, to_step};
 use super::table::Queues;
-use super::terms::topic_id;
 use crate::coordinator::DueTask;
-use crate::positions::last_state_recovery;
-use crate::requests::{AccessQueueState, REPLICATED_WITHIN};
+use crate::elections::share_state_election_epoch;
+use crate::requests::{AccessQueueState, REPLICATED_WRITE_TIMEOUT};
 use replicas::append::acknowledged;
 use replicas::offsets::delete_records;
 use replicas::topics::SHARE_STATE_TOPIC;
@@ -30,18 +30,19 @@ const SWEEP_DELAY: Duration = Duration::from_secs(10);
 impl Queues {
     /// A group's partition of the state topic; `None` if the topic does not exist yet.
     #[must_use]
+    #[deprecated = "RN:pub:6757613:queue_shard_of:state_partition_of"]
     pub fn queue_shard_of(&self, group: &str) -> Option<i32> {
         self.coordinator.partition_of(keyed::group_of(group))
     }
 
     /// The epoch of the last unclean election of a group's partition of the state topic; zero if it had none.
-    pub(super) fn state_recovered_in(&self, group: &str) -> LeaderEpoch {
-        last_state_recovery(&self.node.image(), keyed::group_of(group))
+    pub(super) fn state_election_epoch(&self, group: &str) -> LeaderEpoch {
+        share_state_election_epoch(&self.node.image(), keyed::group_of(group))
     }
 
-    /// Passes an operation to the group's shard on this broker, and waits for stable storage. Returns an outcome
-    /// for each queue, in order.
+    /// Runs an operation on the stored state of a group's queues (share partitions) at this broker's share coordinator, and waits until it is committed. Returns an outcome for each queue, in order.
     #[env::boxed]
+    #[deprecated = "RN:pub:1874958:queue_state_here:call_local_coordinator"]
     pub async fn queue_state_here(
         &self,
         group: &str,
@@ -60,20 +61,20 @@ impl Queues {
             let mut queue = queue.clone();
             // A new start offset refers to today's log, so it gets the current leader epoch, whichever leader the queue had last.
             if operation == StateOperation::Reset
-                && let Some(partition) = topic.and_then(|it| it.partition(queue.id.partition))
+                && let Some(partition) = topic.and_then(|topic| topic.partition(queue.id.partition))
             {
                 queue.leader_epoch = partition.leader_epoch;
             }
+            // The coordinator takes a count of 0 to mean that the topic does not exist.
             (queue, partition_count.unwrap_or(0))
         });
         let request = StateRequest { group: group.into(), operation, queues: queues.collect() };
         self.coordinator.ask(&shard, request, None).await
     }
 
-    /// Passes an operation to the group's shard on whichever broker leads it, and returns an outcome for each queue.
-    /// Creates the state topic if there is none.
+    /// Runs an operation on the stored state of a group's queues (share partitions), on whichever broker is their share coordinator. Returns an outcome for each queue, in order. Creates `__share_group_state` if it is missing.
     #[env::boxed]
-    pub(super) async fn queue_state(
+    pub(super) async fn call_coordinator(
         &self,
         group: &str,
         operation: StateOperation,
@@ -82,21 +83,21 @@ impl Queues {
         if queues.is_empty() {
             return Vec::new();
         }
-        if queues.iter().any(|it| it.ranges.len() > RANGES_MAX) {
+        if queues.iter().any(|queue| queue.ranges.len() > RANGES_MAX) {
             return Box::pin(self.write_in_parts(group, operation, queues)).await;
         }
 
         if self.node.image().topic(SHARE_STATE_TOPIC).is_none()
-            && let Err(refusal) = self.replicas.auto_create(SHARE_STATE_TOPIC).await
+            && let Err(error) = self.replicas.auto_create(SHARE_STATE_TOPIC).await
         {
-            tracing::debug!(%refusal, "the topic for the state of queues was not created");
+            tracing::debug!(refusal = %error, "the topic for the state of queues was not created");
         }
 
         let leader = self
             .queue_shard_of(group)
-            .and_then(|shard| self.node.image().topic(SHARE_STATE_TOPIC)?.partition(shard)?.leader);
-        let answer = match leader {
-            // This is the path of every acknowledgement, and a queue's state names its leader epoch.
+            .and_then(|index| self.node.image().topic(SHARE_STATE_TOPIC)?.partition(index)?.leader);
+        let response = match leader {
+            // A local write skips the link between nodes, because it is the path of every acknowledgement. It needs no protection against lateness, since it names its leader epoch.
             Some(leader) if leader == self.node.id && operation == StateOperation::Write => {
                 return self.queue_state_here(group, operation, queues).await;
             }
@@ -106,15 +107,14 @@ impl Queues {
                     operation,
                     queues: queues.to_vec(),
                 };
-                self.node.link().call(leader, &request, REPLICATED_WITHIN).await.ok()
+                self.node.link().call(leader, &request, REPLICATED_WRITE_TIMEOUT).await.ok()
             }
             None => None,
         };
-        answer.unwrap_or_else(|| vec![Err(StateError::Unavailable); queues.len()])
+        response.unwrap_or_else(|| vec![Err(StateError::Unavailable); queues.len()])
     }
 
-    /// Writes each queue in several requests, for when one request to another broker cannot hold all its ranges.
-    /// Progress only moves up, so any of the parts may be stored.
+    /// Writes the state of each queue (share partition) in several requests, for when one request to another broker cannot hold all its ranges. Stored progress only moves forward, so it is safe if only some parts are stored.
     async fn write_in_parts(
         &self,
         group: &str,
@@ -129,8 +129,8 @@ impl Queues {
             let empty_part = ranges.is_empty().then_some(ranges);
             for part in ranges.chunks(RANGES_MAX).chain(empty_part) {
                 let part = [QueueState { ranges: part.to_vec(), ..*queue }];
-                let answer = self.queue_state(group, operation, &part).await.pop();
-                outcome = answer.unwrap_or(Err(StateError::Unavailable));
+                let response = self.call_coordinator(group, operation, &part).await.pop();
+                outcome = response.unwrap_or(Err(StateError::Unavailable));
                 if outcome.is_err() {
                     break;
                 }
@@ -140,50 +140,61 @@ impl Queues {
         outcomes
     }
 
-    /// How many of `offsets`, which begin at the queue's first offset, the queue has not finished. `None` if its shard does not answer.
+    /// How many of `offsets`, which begin at the queue's first offset, the queue `name` has not finished according to its stored state. `None` if its coordinator does not respond.
     #[env::boxed]
+    #[deprecated = "RN:pub:1288332:unfinished:count_unfinished"]
     pub async fn unfinished(&self, name: &str, id: QueueId, offsets: Range<i64>) -> Option<u64> {
         let mut outcomes =
-            self.queue_state(name, StateOperation::Summarize, &[QueueState::of(id)]).await;
+            self.call_coordinator(name, StateOperation::Summarize, &[QueueState::of(id)]).await;
         let summary = outcomes.pop()?.ok()?;
-        let passed = summary.start.map_or(offsets.start, |start| start.0 + i64::from(summary.done));
-        Some((offsets.end - passed).try_into().unwrap_or(0))
+        let finished_end =
+            summary.start.map_or(offsets.start, |start| start.0 + i64::from(summary.done));
+        Some((offsets.end - finished_end).try_into().unwrap_or(0))
     }
 
-    /// Deletes the records before a checkpoint. If that fails, the next checkpoint deletes them.
-    pub(super) async fn prune(self: Arc<Queues>, due: DueTask<Checkpoint>) {
-        let Some(shard) = self.coordinator.shard(due.shard) else { return };
+    /// Deletes the records of a partition of `__share_group_state` before a checkpoint, once that is acknowledged. A checkpoint is a run of records at the log's end that repeats all state. If this fails, the next checkpoint deletes them.
+    pub(super) async fn delete_before_checkpoint(
+        self: Arc<Queues>,
+        checkpoint: DueTask<Checkpoint>,
+    ) {
+        let Some(shard) = self.coordinator.shard(checkpoint.shard) else { return };
         let partition = shard.partition().clone();
-        if acknowledged(&partition, due.after, due.epoch).await.is_err() {
+        if acknowledged(&partition, checkpoint.after, checkpoint.epoch).await.is_err() {
             return;
         }
 
         let node = self.node.clone();
-        let pruning = self.replicas.cold_reads.run(move || {
-            // On a relaxed topic, the checkpoint may not be durable yet.
+        let deletion = self.replicas.cold_reads.run(move || {
+            // With `durability=relaxed`, the checkpoint may not be on disk yet.
             partition.log()?.sync()?;
-            delete_records(&node, &partition, true, Some(due.after - due.task.0), |_| Ok(()))
+            let Checkpoint(record_count) = checkpoint.task;
+            let checkpoint_start = checkpoint.after - record_count;
+            let is_deletable = true;
+            delete_records(&node, &partition, is_deletable, Some(checkpoint_start), |_| Ok(()))
         });
-        if let Ok(Err(error)) = pruning.await {
-            tracing::warn!(partition = due.shard, %error, "old state of queues was not deleted");
+        if let Ok(Err(error)) = deletion.await {
+            tracing::warn!(partition = checkpoint.shard, %error, "old state of queues was not deleted");
         }
     }
 
-    /// Removes the state of deleted topics, as long as the broker runs.
-    pub(super) async fn sweep_queues(&self) {
+    /// Periodically removes the stored state of queues (share partitions) whose topic is deleted, as long as the broker runs.
+    pub(super) async fn sweep_deleted_topics(&self) {
         loop {
             let period = Duration::from_millis(self.node.config().log_retention_check_interval_ms);
             env::clock::sleep(period.min(SWEEP_PERIOD_MAX) + SWEEP_DELAY).await;
 
             for shard in self.coordinator.shards() {
-                // Skip a shard that cannot append, because it would have to be replayed after a refused append.
+                // Skips a shard that cannot append, because it would have to be replayed after a rejected append.
                 if shard.partition().lacks_replicas() {
                     continue;
                 }
-                self.coordinator.change(&shard, |machine, _, wall| {
+                self.coordinator.change(&shard, |machine, _, wall_time| {
                     // The image is taken under the shard's lock, so it has every topic that the shard has seen.
                     let image = self.node.image();
-                    step(machine.sweep(wall, |id| image.topic_by_id(topic_id(id)).is_some()), None)
+                    to_step(
+                        machine.sweep(wall_time, |id| image.topic_by_id(topic_id(id)).is_some()),
+                        None,
+                    )
                 });
             }
         }

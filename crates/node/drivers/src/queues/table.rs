@@ -15,11 +15,11 @@ use replicas::{Node, Replicas};
 use replication::Partition;
 use tokio::sync::{Notify, Semaphore, mpsc};
 
-use super::group::Group;
-use super::index::Indexes;
-use super::led::LedQueue;
+use super::common::{ConsumerStyle, DeletedTopic};
+use super::group::QueueGroup;
+use super::key_index::KeyIndexes;
+use super::leader_queue::LeaderQueue;
 use super::machine::Checkpoint;
-use super::terms::{ConsumerStyle, DeletedTopic};
 use crate::coordinator::{Coordinator, DueTask};
 use crate::delay::Delays;
 use crate::groups::Groups;
@@ -28,16 +28,16 @@ use crate::groups::Groups;
 const QUEUE_SLOTS_MAX: usize = 250_000;
 
 /// The first level of `share.version` with dead-letter topics.
-const DEAD_LETTERS_SINCE: i16 = 2;
+const DEAD_LETTERS_SINCE_SHARE_VERSION: i16 = 2;
 
-/// The work for which [`Queues::run_queues`] starts tasks.
+/// The work for which [`Queues::run`] starts tasks.
 #[derive(Debug)]
 pub(super) struct Inboxes {
-    pub(super) groups: mpsc::UnboundedReceiver<Arc<Group>>,
+    pub(super) groups: mpsc::UnboundedReceiver<Arc<QueueGroup>>,
     pub(super) checkpoints: mpsc::UnboundedReceiver<DueTask<Checkpoint>>,
 }
 
-/// The queues that this broker leads, and those whose state it stores.
+/// The queues that this broker leads, and those whose state it stores. A queue is one group's view of one partition, which Kafka calls a share partition.
 #[derive(Debug)]
 pub struct Queues {
     pub(super) node: Arc<Node>,
@@ -46,31 +46,32 @@ pub struct Queues {
     pub(super) delays: Arc<Delays>,
     pub(crate) coordinator: Arc<Coordinator<StateShard>>,
     /// The groups with open queues.
-    pub(super) open: Mutex<HashMap<Arc<str>, Arc<Group>>>,
+    pub(super) open_groups: Mutex<HashMap<Arc<str>, Arc<QueueGroup>>>,
     /// Groups that need their task.
-    started: mpsc::UnboundedSender<Arc<Group>>,
+    new_groups: mpsc::UnboundedSender<Arc<QueueGroup>>,
     /// A consumer takes one permit for each queue that it subscribes to.
     pub(super) slot_permits: Arc<Semaphore>,
-    pub(super) indexes: Indexes,
+    pub(super) key_indexes: KeyIndexes,
     /// How many resets and deletions of groups this node has heard of.
-    pub(super) forgotten: AtomicU64,
+    pub(super) invalidation_count: AtomicU64,
     /// Deleted topics whose waiting records are not counted yet.
-    pub(super) deleted: Mutex<Vec<DeletedTopic>>,
-    /// Taken by [`Queues::run_queues`].
+    pub(super) deleted_topics: Mutex<Vec<DeletedTopic>>,
+    /// Taken by [`Queues::run`].
     pub(super) inboxes: Mutex<Option<Inboxes>>,
 }
 
 impl Queues {
-    /// Creates the table of this node's queues, and the coordinator that stores their state. No queue is open yet.
+    /// Creates the table of this node's queues (share partitions), and the share coordinator that stores their state. No queue is open yet.
     pub(crate) fn new(replicas: Arc<Replicas>, groups: Arc<Groups>, delays: Arc<Delays>) -> Queues {
         let node = replicas.node.clone();
         let env = node.env.clone();
         let commit_timeout = node.config().share_write_timeout;
         let quorum = node.quorum.clone();
         let (tasks, checkpoints) = mpsc::unbounded_channel();
-        let (started, to_run) = mpsc::unbounded_channel();
+        let (new_groups_sender, new_groups_receiver) = mpsc::unbounded_channel();
         let coordinator = Coordinator::new(
             env,
+            // A simulation may choose the tiny limit.
             (env::scheduler::limit(CHECKPOINT_BYTES_MIN, 2 << 10), node.clone()),
             commit_timeout,
             quorum,
@@ -83,22 +84,22 @@ impl Queues {
             replicas,
             groups,
             delays,
-            open: Mutex::default(),
-            started,
-            indexes: Indexes::default(),
-            forgotten: AtomicU64::new(0),
-            deleted: Mutex::default(),
+            open_groups: Mutex::default(),
+            new_groups: new_groups_sender,
+            key_indexes: KeyIndexes::default(),
+            invalidation_count: AtomicU64::new(0),
+            deleted_topics: Mutex::default(),
             slot_permits: Arc::new(Semaphore::new(QUEUE_SLOTS_MAX)),
-            inboxes: Mutex::new(Some(Inboxes { groups: to_run, checkpoints })),
+            inboxes: Mutex::new(Some(Inboxes { groups: new_groups_receiver, checkpoints })),
         }
     }
 
-    /// The rules for a group's state machines, from the group's settings and the style of its consumers.
-    pub(super) fn queue_rules(&self, group: &str, style: ConsumerStyle) -> Rules {
+    /// Builds the configuration of a group's queues (share partitions), from the group's settings and the way in which its consumers take records.
+    pub(super) fn queue_config(&self, group: &str, style: ConsumerStyle) -> Rules {
         let settings = self.node.group_settings(group);
         let settings = style.settings(&settings);
         let uptime_ms = i64::try_from(self.node.env.clock.monotonic().as_millis()).unwrap_or(0);
-        let rules = Rules {
+        let config = Rules {
             origin: Timestamp(self.node.env.clock.wall_ms() - uptime_ms),
             lock: settings.record_lock_duration,
             deliveries_max: settings.delivery_count_limit,
@@ -106,40 +107,41 @@ impl Queues {
             backoff: settings.retry_backoff,
             backoff_max: settings.retry_backoff_max,
             has_dead_letters: settings.dead_letter_topic.is_some()
-                && self.node.feature(Feature::Share) >= DEAD_LETTERS_SINCE,
+                && self.node.feature(Feature::Share) >= DEAD_LETTERS_SINCE_SHARE_VERSION,
         };
 
+        // AMQP queues and MQTT's shared subscriptions, whose names contain their start offset, never discard a record.
         let is_anchored = anchored::start_of(group).is_some();
-        let deliveries_max = if is_anchored { i16::MAX } else { rules.deliveries_max };
+        let deliveries_max = if is_anchored { i16::MAX } else { config.deliveries_max };
         match style {
-            ConsumerStyle::Batches => rules,
+            ConsumerStyle::Batches => config,
             // No backoff, because a lease already includes the wait before the retry.
             ConsumerStyle::Leases | ConsumerStyle::Direct => Rules {
                 backoff: Duration::ZERO,
                 deliveries_max,
                 held_max: OPEN_RECORDS_MAX,
                 has_dead_letters: true,
-                ..rules
+                ..config
             },
         }
     }
 
     /// Looks up an open queue of a group.
-    pub(super) fn find(&self, group: &str, id: QueueId) -> Option<Arc<LedQueue>> {
-        let group = self.open.lock().get(group)?.clone();
+    pub(super) fn find_open_queue(&self, group: &str, id: QueueId) -> Option<Arc<LeaderQueue>> {
+        let group = self.open_groups.lock().get(group)?.clone();
         group.queues.lock().get(&id).filter(|queue| queue.is_current()).cloned()
     }
 
-    /// Adds a consumer to a queue, and opens the queue if necessary.
-    pub(super) fn join(
+    /// Adds a consumer to a group's queue (share partition), and returns the queue. Creates the group and the queue if necessary, and the group's task then loads the queue's state. `consumer` is notified when there may be records.
+    pub(super) fn join_queue(
         &self,
         group: &Arc<str>,
         style: ConsumerStyle,
         id: QueueId,
         partition: Arc<Partition>,
         consumer: Arc<Notify>,
-    ) -> Arc<LedQueue> {
-        let mut groups = self.open.lock();
+    ) -> Arc<LeaderQueue> {
+        let mut groups = self.open_groups.lock();
         let group = groups.entry(group.clone()).or_insert_with(|| self.start_group(group, style));
         group.has_leases.fetch_or(style == ConsumerStyle::Leases, Ordering::Relaxed);
 
@@ -148,9 +150,9 @@ impl Queues {
             Some(queue) if queue.is_current() => queue.clone(),
             _ => {
                 let signals = group.signals.clone();
-                let recovered_in = self.state_recovered_in(&group.id);
+                let election_epoch = self.state_election_epoch(&group.id);
                 let queue =
-                    Arc::new(LedQueue::new(id, partition, &group.id, signals, recovered_in));
+                    Arc::new(LeaderQueue::new(id, partition, &group.id, signals, election_epoch));
                 if let Some(outdated) = queues.insert(id, queue.clone()) {
                     outdated.close();
                 }
@@ -159,22 +161,22 @@ impl Queues {
             }
         };
 
-        queue.join(consumer);
+        queue.add_consumer(consumer);
         queue
     }
 
-    /// Creates a group without queues, and has its task started.
-    fn start_group(&self, id: &Arc<str>, style: ConsumerStyle) -> Arc<Group> {
-        let group = Arc::new(Group {
+    /// Creates a group without open queues (share partitions), and has its background task started.
+    fn start_group(&self, id: &Arc<str>, style: ConsumerStyle) -> Arc<QueueGroup> {
+        let group = Arc::new(QueueGroup {
             id: id.clone(),
             queues: Mutex::default(),
             signals: Arc::default(),
             has_leases: AtomicBool::new(false),
-            is_direct: style == ConsumerStyle::Direct,
-            letter_failure: Mutex::default(),
+            is_amqp_queue: style == ConsumerStyle::Direct,
+            dead_letter_error: Mutex::default(),
         });
         // Fails if the broker is stopping.
-        let _ = self.started.send(group.clone());
+        let _ = self.new_groups.send(group.clone());
         group
     }
 }

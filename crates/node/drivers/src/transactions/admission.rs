@@ -1,9 +1,7 @@
 //! Asks the coordinator of a transaction about partitions, before the first records of the transaction are
 //! appended there.
 //!
-//! A log hands out a [`Verification`] before the question, and takes the records only with it. If the
-//! transaction ends in between, the verification is void. So a record that arrives late never begins a
-//! transaction that nobody will end.
+//! A log hands out a [`Verification`] before the request, and takes the records only with it. If the transaction ends in between, the verification is void. So a record that arrives late never begins a transaction that nobody will end.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +11,7 @@ use log::AppendError;
 use replication::{AppendRefusal, Partition};
 use serde::{Deserialize, Serialize};
 
-use crate::requests::REPLICATED_WITHIN;
+use crate::requests::REPLICATED_WRITE_TIMEOUT;
 
 use super::driver::Transactions;
 use crate::groups::{CommitOffsets, GroupError, GroupReply, GroupRequest};
@@ -25,17 +23,18 @@ use replicas::append::Admission;
 use replicas::topics::TRANSACTION_STATE_TOPIC;
 
 /// The first and the longest pause before the coordinator is asked again, while the previous transaction is still ending. It doubles.
-const RETRY_MIN: Duration = Duration::from_millis(1);
-const RETRY_MAX: Duration = Duration::from_millis(20);
+const RETRY_BACKOFF_MIN: Duration = Duration::from_millis(1);
+const RETRY_BACKOFF_MAX: Duration = Duration::from_millis(20);
 
 /// How long the coordinator is asked again. After that, the client has to retry.
-const RETRY_FOR: Duration = Duration::from_millis(100);
+const RETRY_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// From this transaction version on, a partition's leader adds the partition to the transaction. Before it, the client does.
-const ADDED_BY_LEADERS_SINCE: i8 = 2;
+const LEADER_ADDS_PARTITIONS_SINCE_VERSION: i8 = 2;
 
 /// A producer that appends in a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "RN:pub:5663374:Participant:TransactionalProducer"]
 pub struct Participant {
     /// The transactional id.
     pub transactional_id: String,
@@ -47,6 +46,7 @@ pub struct Participant {
 
 /// Why a partition does not belong to a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[deprecated = "RN:pub:4220082:NotInTransaction:VerificationError"]
 pub enum NotInTransaction {
     /// The last transaction is still being ended. The coordinator can be asked again in a moment.
     Concurrent,
@@ -79,41 +79,45 @@ impl Transactions {
     #[must_use]
     pub fn is_transaction_open(&self, partition: &Arc<Partition>, producer: Producer) -> bool {
         matches!(partition.verification(producer.id, producer.epoch), Ok(None))
-            && !self.is_open_across_loss(partition, producer.id)
+            && !self.spans_unclean_election(partition, producer.id)
     }
 
-    /// Makes partitions part of a transaction. Returns for each, in order, the admission that its first batch needs.
+    /// Makes sure with the transaction coordinator that partitions belong to a producer's transaction (KIP-890). Retries briefly while its previous transaction is still ending.
+    ///
+    /// Returns for each partition, in order, the verification that the log needs with the first batch. That is `None` if the transaction is already open there.
     #[env::boxed]
     pub async fn join_transaction(
         &self,
-        participant: &Participant,
+        txn_producer: &Participant,
         partitions: &[Arc<Partition>],
     ) -> Vec<Result<Admission, NotInTransaction>> {
-        let until = Deadline::after(RETRY_FOR);
+        let deadline = Deadline::after(RETRY_TIMEOUT);
         let mut failures = 0;
         loop {
-            let outcomes = self.try_to_join(participant, partitions).await;
-            if !outcomes.contains(&Err(NotInTransaction::Concurrent)) || until.has_passed() {
+            let outcomes = self.try_to_join(txn_producer, partitions).await;
+            if !outcomes.contains(&Err(NotInTransaction::Concurrent)) || deadline.has_passed() {
                 return outcomes;
             }
-            env::clock::sleep(env::doubled(RETRY_MIN, RETRY_MAX, failures)).await;
+            env::clock::sleep(env::doubled(RETRY_BACKOFF_MIN, RETRY_BACKOFF_MAX, failures)).await;
             failures += 1;
         }
     }
 
-    /// One attempt of [`Transactions::join_transaction`]. Asks the coordinator only about the partitions in which the transaction is
-    /// not open yet.
+    /// Makes one attempt to verify that partitions belong to a producer's transaction. Asks the coordinator only about those in which the transaction is not open yet.
+    ///
+    /// Returns for each partition the verification that its first batch needs, or `None` if it needs none.
     async fn try_to_join(
         &self,
-        participant: &Participant,
+        txn_producer: &Participant,
         partitions: &[Arc<Partition>],
     ) -> Vec<Result<Admission, NotInTransaction>> {
-        let Producer { id, epoch } = participant.producer;
+        let Producer { id, epoch } = txn_producer.producer;
         // The verifications are taken before the coordinator is asked, so that a marker in between invalidates them.
         let admissions: Vec<_> = partitions
             .iter()
             .map(|partition| match partition.verification(id, epoch) {
-                Ok(None) if self.is_open_across_loss(partition, id) => {
+                // The transaction was open during an unclean election, and may have lost records. This error makes its client abort it.
+                Ok(None) if self.spans_unclean_election(partition, id) => {
                     Err(NotInTransaction::Missing)
                 }
                 Ok(admission) => Ok(admission),
@@ -129,55 +133,55 @@ impl Transactions {
             .collect();
 
         let with_admissions = partitions.iter().zip(&admissions);
-        let asked: Vec<TopicPartition> = with_admissions
+        let unverified: Vec<TopicPartition> = with_admissions
             .filter(|(_, admission)| matches!(admission, Ok(Some(_))))
             .map(|(partition, _)| (partition.id().topic.clone(), partition.id().index))
             .collect();
-        if asked.is_empty() {
+        if unverified.is_empty() {
             return admissions;
         }
 
-        let mut answers = self.ask_coordinator(participant, &asked).await.into_iter();
-        let settle = |admission: Result<Admission, NotInTransaction>| match admission {
+        let mut results = self.verify_at_coordinator(txn_producer, &unverified).await.into_iter();
+        let combine = |admission: Result<Admission, NotInTransaction>| match admission {
             Ok(Some(verification)) => {
-                let answer = answers.next().unwrap_or(Err(NotInTransaction::Refused));
-                answer.map(|()| Some(verification.of_version(participant.version)))
+                let result = results.next().unwrap_or(Err(NotInTransaction::Refused));
+                result.map(|()| Some(verification.of_version(txn_producer.version)))
             }
             other => other,
         };
-        admissions.into_iter().map(settle).collect()
+        admissions.into_iter().map(combine).collect()
     }
 
     /// Asks the transaction's coordinator, here or on another node, to add `partitions`. For a client that adds them itself, the
     /// coordinator only verifies that. Returns an outcome for each partition.
-    async fn ask_coordinator(
+    async fn verify_at_coordinator(
         &self,
-        participant: &Participant,
+        txn_producer: &Participant,
         partitions: &[TopicPartition],
     ) -> Vec<Result<(), NotInTransaction>> {
-        let all = |refused| partitions.iter().map(|_| Err(refused)).collect();
-        let number = self.partition_of(&participant.transactional_id);
+        let fail_all = |reason| partitions.iter().map(|_| Err(reason)).collect();
+        let index = self.partition_of(&txn_producer.transactional_id);
         let image = self.node.image();
-        let leader = number
-            .and_then(|number| image.topic(TRANSACTION_STATE_TOPIC)?.partition(number)?.leader);
-        let Some(leader) = leader else { return all(NotInTransaction::Unavailable) };
+        let leader =
+            index.and_then(|index| image.topic(TRANSACTION_STATE_TOPIC)?.partition(index)?.leader);
+        let Some(leader) = leader else { return fail_all(NotInTransaction::Unavailable) };
         let request =
-            JoinTransaction { participant: participant.clone(), partitions: partitions.to_vec() };
-        let outcomes = self.node.link().call(leader, &request, REPLICATED_WITHIN).await;
+            JoinTransaction { participant: txn_producer.clone(), partitions: partitions.to_vec() };
+        let outcomes = self.node.link().call(leader, &request, REPLICATED_WRITE_TIMEOUT).await;
         outcomes.unwrap_or_else(|error| {
             tracing::debug!(%leader, %error, "the coordinator of a transaction does not answer");
-            all(NotInTransaction::Unavailable)
+            fail_all(NotInTransaction::Unavailable)
         })
     }
 
-    /// Handles [`Transactions::ask_coordinator`] at the coordinator.
-    pub(crate) async fn join_here(
+    /// Serves a partition leader's request at the transaction coordinator: adds the partitions to the transaction, or for a client that adds them itself, only verifies that it has. Returns an outcome for each partition.
+    pub(crate) async fn handle_join_request(
         &self,
         JoinTransaction { participant, partitions }: JoinTransaction,
     ) -> Vec<Result<(), NotInTransaction>> {
-        let all = |refused| partitions.iter().map(|_| Err(refused)).collect();
+        let fail_all = |reason| partitions.iter().map(|_| Err(reason)).collect();
         let Participant { transactional_id, producer, version } = participant;
-        let verify_only = version < ADDED_BY_LEADERS_SINCE;
+        let verify_only = version < LEADER_ADDS_PARTITIONS_SINCE_VERSION;
 
         let request = TransactionRequest::AddPartitions(AddPartitionsRequest {
             transactional_id,
@@ -199,16 +203,16 @@ impl Transactions {
                 };
                 partitions.iter().map(outcome).collect()
             }
-            TransactionReply::AddPartitions(Err(error)) => all(no_member(error)),
+            TransactionReply::AddPartitions(Err(error)) => fail_all(to_verification_error(error)),
             other => unreachable!("a request to add partitions was answered with {other:?}"),
         }
     }
 
-    /// Commits offsets of a group as part of a transaction.
+    /// Commits a group's offsets as part of a transaction. First makes sure that the group's partition of the offsets topic belongs to that transaction.
     #[env::boxed]
     pub async fn commit_in_transaction(
         &self,
-        participant: &Participant,
+        txn_producer: &Participant,
         commit: CommitOffsets,
     ) -> Result<GroupReply, NotInTransaction> {
         let request = GroupRequest::CommitOffsets(commit);
@@ -216,14 +220,14 @@ impl Transactions {
         else {
             return Ok(request.refuse(GroupError::NotCoordinator));
         };
-        let joined = self.join_transaction(participant, &[replica]).await;
-        let admission = joined.into_iter().next().unwrap_or(Err(NotInTransaction::Refused))?;
+        let outcomes = self.join_transaction(txn_producer, &[replica]).await;
+        let admission = outcomes.into_iter().next().unwrap_or(Err(NotInTransaction::Refused))?;
         Ok(self.groups.request_in_transaction(request, admission).await)
     }
 }
 
 /// Converts the coordinator's error into the reason why a partition could not be verified as part of a transaction.
-fn no_member(error: TransactionError) -> NotInTransaction {
+fn to_verification_error(error: TransactionError) -> NotInTransaction {
     match error {
         TransactionError::CoordinatorNotAvailable
         | TransactionError::CoordinatorLoadInProgress

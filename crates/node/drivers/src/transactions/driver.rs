@@ -12,12 +12,12 @@ use replicas::{Node, Replicas};
 use tokio::sync::{Notify, mpsc};
 
 use crate::coordinator::{Coordinator, DueTask, Machine, Step, Unavailable};
-use crate::groups::{Groups, ms};
-use crate::positions::fresh_recovery;
+use crate::elections::fresh_recovery;
+use crate::groups::{Groups, duration_from_ms};
 use replicas::topics::TRANSACTION_STATE_TOPIC;
 
 /// The token for requests of the broker itself, which need no reply.
-const NOBODY: Token = Token(u64::MAX);
+const NO_REPLY_TOKEN: Token = Token(u64::MAX);
 
 /// All transactional ids that this broker coordinates.
 #[derive(Debug)]
@@ -25,18 +25,18 @@ pub struct Transactions {
     pub(super) node: Arc<Node>,
     pub(super) replicas: Arc<Replicas>,
     pub(super) groups: Arc<Groups>,
-    pub(crate) coordinator: Arc<Coordinator<HostedShard>>,
+    pub(crate) coordinator: Arc<Coordinator<TransactionMachine>>,
     /// Taken by the task that writes the markers.
-    pub(super) endings: Mutex<Option<mpsc::UnboundedReceiver<DueTask<Ending>>>>,
+    pub(super) marker_writes: Mutex<Option<mpsc::UnboundedReceiver<DueTask<Ending>>>>,
     /// Notified when a shard learns of written markers. Several shards share each entry.
-    pub(super) reports: [Notify; 32],
+    pub(super) markers_written: [Notify; 32],
     /// `transaction.max.timeout.ms`, as the shards have it.
     pub(super) timeout_max_ms: i32,
 }
 
 /// A transaction shard, with the node's replicas, which tell whether the shard's log was recovered.
 #[derive(Debug)]
-pub(crate) struct HostedShard {
+pub(crate) struct TransactionMachine {
     pub(super) shard: TransactionShard,
     replicas: Arc<Replicas>,
 }
@@ -45,12 +45,12 @@ impl Transactions {
     /// Creates the transaction coordinator of this node, with no shard loaded yet.
     pub(crate) fn new(replicas: Arc<Replicas>, groups: Arc<Groups>) -> Transactions {
         let node = replicas.node.clone();
-        let all = replicas.node.config();
+        let broker_config = replicas.node.config();
         let env = node.env.clone();
         let quorum = node.quorum.clone();
-        let config = transaction_config(&all);
-        let commit_timeout = Duration::from_millis(all.offsets_commit_timeout_ms);
-        let (tasks, endings) = mpsc::unbounded_channel();
+        let config = transaction_config(&broker_config);
+        let commit_timeout = Duration::from_millis(broker_config.offsets_commit_timeout_ms);
+        let (tasks, marker_writes) = mpsc::unbounded_channel();
         let coordinator =
             Coordinator::new(env, (config, replicas.clone()), commit_timeout, quorum, tasks);
         Transactions {
@@ -58,9 +58,9 @@ impl Transactions {
             replicas,
             groups,
             coordinator: Arc::new(coordinator),
-            endings: Mutex::new(Some(endings)),
-            reports: Default::default(),
-            timeout_max_ms: all.transaction_max_timeout_ms,
+            marker_writes: Mutex::new(Some(marker_writes)),
+            markers_written: Default::default(),
+            timeout_max_ms: broker_config.transaction_max_timeout_ms,
         }
     }
 
@@ -70,39 +70,40 @@ impl Transactions {
         self.coordinator.partition_of(transactional_id)
     }
 
-    /// The transactional ids of clients that match the filters.
+    /// Lists the transactional ids that this broker coordinates and that match the filters. Leaves out those that the broker uses itself for AMQP and STOMP.
     #[env::boxed]
     pub async fn list(&self, filter: &ListRequest) -> Result<TransactionList, TransactionError> {
-        let mut all = TransactionList::default();
+        let mut list = TransactionList::default();
         for shard in self.coordinator.shards() {
             let request = TransactionRequest::List(filter.clone());
             match self.coordinator.ask(&shard, request, None).await {
                 TransactionReply::List(listed) => {
                     let listed = listed?;
                     let listed_ids = listed.transactions.into_iter();
-                    all.transactions
-                        .extend(listed_ids.filter(|it| !is_of_gateway(&it.transactional_id)));
-                    all.unknown_states = listed.unknown_states;
+                    list.transactions.extend(
+                        listed_ids
+                            .filter(|transaction| !is_of_gateway(&transaction.transactional_id)),
+                    );
+                    list.unknown_states = listed.unknown_states;
                 }
                 other => unreachable!("a list was answered with {other:?}"),
             }
         }
-        Ok(all)
+        Ok(list)
     }
 
-    /// Tells a shard that partitions have their end marker. A shard that is being replayed misses this, and has the markers written
-    /// again.
-    pub(super) fn report(&self, shard: i32, written: MarkersWritten) {
+    /// Tells the coordinator's state machine for a partition of the state topic (a shard) that some partitions have their end marker, and wakes those who wait for that. A shard that is loading misses this, and has the markers written again.
+    pub(super) fn report_markers_written(&self, shard: i32, written: MarkersWritten) {
         if let Some(shard) = self.coordinator.shard(shard) {
-            self.coordinator.change(&shard, |machine, now, wall| {
+            self.coordinator.change(&shard, |machine, now, wall_time| {
                 let request = TransactionRequest::MarkersWritten(written);
-                machine.shard.handle(now, wall, NOBODY, request).into()
+                machine.shard.handle(now, wall_time, NO_REPLY_TOKEN, request).into()
             });
         }
-        self.reports_of(shard).notify_waiters();
+        self.markers_written_signal(shard).notify_waiters();
     }
 
-    async fn ask(&self, request: TransactionRequest) -> TransactionReply {
+    async fn submit(&self, request: TransactionRequest) -> TransactionReply {
         let id = request.transactional_id();
         match id.and_then(|id| self.coordinator.shard_of(id)) {
             Some(shard) => self.coordinator.ask(&shard, request, None).await,
@@ -112,19 +113,21 @@ impl Transactions {
 }
 
 impl Transactions {
-    /// Passes a client's request to the transactional id's shard. Waits for the reply and for stable storage.
+    /// Passes a client's request to the transaction coordinator on this broker, and returns the reply once its records are committed. Rejects the transactional ids that the broker uses itself for AMQP and STOMP.
     #[env::boxed]
+    #[deprecated = "RN:pub:2886226:transaction:handle_client_request"]
     pub async fn transaction(&self, request: TransactionRequest) -> TransactionReply {
         if request.transactional_id().is_some_and(is_of_gateway) {
             return request.refuse(TransactionError::InvalidRequest);
         }
-        self.carry_out(request).await
+        self.handle_request(request).await
     }
 
-    /// Passes a request to its transactional id's shard, also if the id belongs to a gateway.
-    /// Waits for the reply and for stable storage.
+    /// Passes a request to the transaction coordinator on this broker, and returns the reply once its records are committed.
+    ///
+    /// First adds what the state machine cannot find out itself: whether unclean elections have affected the transaction's partitions. If it needs a new producer id, allocates one and repeats the request.
     #[env::boxed]
-    pub(super) async fn carry_out(&self, mut request: TransactionRequest) -> TransactionReply {
+    pub(super) async fn handle_request(&self, mut request: TransactionRequest) -> TransactionReply {
         if let TransactionRequest::End(end @ EndRequest { commit: true, .. }) = &mut request
             && let Err(error) = self.prepare_commit(end).await
         {
@@ -134,16 +137,16 @@ impl Transactions {
         if let TransactionRequest::AddPartitions(add) = &mut request
             && !add.verify_only
         {
-            add.losses = self.losses_in(&add.partitions);
+            add.losses = self.election_checksums(&add.partitions);
         }
 
         loop {
-            match self.ask(request.clone()).await {
+            match self.submit(request.clone()).await {
                 TransactionReply::NeedsProducerId => {}
                 reply => return reply,
             }
 
-            let fresh = match self.node.next_producer_id().await {
+            let new_producer_id = match self.node.next_producer_id().await {
                 Ok(id) => Some(id),
                 Err(error) => {
                     tracing::warn!(%error, "cannot allocate a producer id");
@@ -151,24 +154,24 @@ impl Transactions {
                 }
             };
             match &mut request {
-                TransactionRequest::Init(request) => request.fresh = fresh,
-                TransactionRequest::End(request) => request.fresh = fresh,
+                TransactionRequest::Init(request) => request.fresh = new_producer_id,
+                TransactionRequest::End(request) => request.fresh = new_producer_id,
                 other => unreachable!("{other:?} needs no producer id"),
             }
         }
     }
 }
 
-impl Machine for HostedShard {
+impl Machine for TransactionMachine {
     const TOPIC: &'static str = TRANSACTION_STATE_TOPIC;
     type Config = (TransactionConfig, Arc<Replicas>);
     type Request = TransactionRequest;
     type Reply = TransactionReply;
     type Task = Ending;
 
-    fn create(config: Self::Config) -> HostedShard {
+    fn create(config: Self::Config) -> TransactionMachine {
         let (config, replicas) = config;
-        HostedShard { shard: TransactionShard::new(config), replicas }
+        TransactionMachine { shard: TransactionShard::new(config), replicas }
     }
 
     fn replay(&mut self, key: &[u8], value: Option<&[u8]>, _: Option<ProducerId>) {
@@ -178,25 +181,34 @@ impl Machine for HostedShard {
     /// This topic has no transactions itself.
     fn end_transaction(&mut self, _: ProducerId, _: bool) {}
 
+    /// Ends the replay. If an unclean election has just truncated this partition's log, tells the state machine, which then fences all producers.
     fn begin(&mut self, now: Duration) {
-        let HostedShard { shard, replicas } = self;
+        let TransactionMachine { shard, replicas } = self;
         let topic = TRANSACTION_STATE_TOPIC;
-        let count =
-            replicas.node.image().topic(topic).and_then(|it| it.partitions.len().try_into().ok());
-        let number = shard.any_id().zip(count).map(|(id, count)| partition_for(id, count));
-        if number.and_then(|it| fresh_recovery(replicas, topic, it.try_into().ok()?)).is_some() {
+        let count = replicas
+            .node
+            .image()
+            .topic(topic)
+            .and_then(|topic| topic.partitions.len().try_into().ok());
+        // The state machine does not know its partition, so that is derived from one of its ids.
+        let partition_index = shard.any_id().zip(count).map(|(id, count)| partition_for(id, count));
+        if partition_index
+            .and_then(|index| fresh_recovery(replicas, topic, index.try_into().ok()?))
+            .is_some()
+        {
             shard.recovered();
         }
         shard.loaded(now);
     }
 
+    /// Handles a request. Rejects a new transactional id if the coordinator has too many, in total or within the scope of the ACL that allows it.
     fn take(
         &mut self,
         now: Duration,
-        wall: Timestamp,
+        wall_time: Timestamp,
         token: Token,
         request: TransactionRequest,
-    ) -> Step<HostedShard> {
+    ) -> Step<TransactionMachine> {
         if let TransactionRequest::Init(init) = &request
             && let id = access::Resource::transactional_id(&init.transactional_id)
             && !self
@@ -214,19 +226,19 @@ impl Machine for HostedShard {
             }
             .into();
         }
-        self.shard.handle(now, wall, token, request).into()
+        self.shard.handle(now, wall_time, token, request).into()
     }
 
     fn deadline(&self) -> Option<Duration> {
         self.shard.next_deadline()
     }
 
-    fn run_timers(&mut self, now: Duration, wall: Timestamp) -> Step<HostedShard> {
-        self.shard.tick(now, wall).into()
+    fn run_timers(&mut self, now: Duration, wall_time: Timestamp) -> Step<TransactionMachine> {
+        self.shard.tick(now, wall_time).into()
     }
 
-    fn end(&mut self, why: Unavailable) -> Vec<(Token, TransactionReply)> {
-        self.shard.close(error(why));
+    fn end(&mut self, cause: Unavailable) -> Vec<(Token, TransactionReply)> {
+        self.shard.close(to_transaction_error(cause));
         Vec::new()
     }
 
@@ -240,24 +252,24 @@ impl Machine for HostedShard {
         }
     }
 
-    fn refuse(request: &TransactionRequest, why: Unavailable) -> TransactionReply {
-        request.refuse(error(why))
+    fn refuse(request: &TransactionRequest, cause: Unavailable) -> TransactionReply {
+        request.refuse(to_transaction_error(cause))
     }
 
-    fn replace(reply: TransactionReply, why: Unavailable) -> TransactionReply {
-        reply.replaced_by(error(why))
+    fn replace(reply: TransactionReply, cause: Unavailable) -> TransactionReply {
+        reply.replaced_by(to_transaction_error(cause))
     }
 }
 
-impl From<TransactionEffects> for Step<HostedShard> {
-    fn from(effects: TransactionEffects) -> Step<HostedShard> {
+impl From<TransactionEffects> for Step<TransactionMachine> {
+    fn from(effects: TransactionEffects) -> Step<TransactionMachine> {
         let TransactionEffects { records, replies, barrier, endings } = effects;
         Step { records, transaction: None, replies, barrier, tasks: endings }
     }
 }
 
-fn error(why: Unavailable) -> TransactionError {
-    match why {
+fn to_transaction_error(error: Unavailable) -> TransactionError {
+    match error {
         Unavailable::NotCoordinator => TransactionError::NotCoordinator,
         Unavailable::Loading => TransactionError::CoordinatorLoadInProgress,
         Unavailable::NotAvailable => TransactionError::CoordinatorNotAvailable,
@@ -266,8 +278,8 @@ fn error(why: Unavailable) -> TransactionError {
 
 fn transaction_config(config: &BrokerConfig) -> TransactionConfig {
     TransactionConfig {
-        timeout_max: ms(config.transaction_max_timeout_ms),
-        id_expiration: ms(config.transactional_id_expiration_ms),
+        timeout_max: duration_from_ms(config.transaction_max_timeout_ms),
+        id_expiration: duration_from_ms(config.transactional_id_expiration_ms),
         ..TransactionConfig::default()
     }
 }

@@ -1,7 +1,6 @@
 //! The transactions of gateways, which commit the messages of AMQP and STOMP.
 //!
-//! A gateway chooses a reserved producer id at random, and the transactional id follows from it. Its epochs begin at 0 and rise by
-//! one with each end. So no answer carries state, and a gateway may repeat every call. Only these calls reach such an id.
+//! A gateway chooses a reserved producer id at random, and the transactional id follows from it. Its epochs begin at 0 and rise by one with each end. So no response carries state, and a gateway may repeat every call. Only these calls reach such an id.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -15,10 +14,11 @@ use tokio::sync::Notify;
 
 use super::driver::Transactions;
 
-/// Each transaction has an epoch of its own.
+/// The transaction version of gateways. Each transaction has an epoch of its own.
+#[deprecated = "RN:pub:1513173:GATEWAY_VERSION:GATEWAY_TRANSACTION_VERSION"]
 pub const GATEWAY_VERSION: i8 = 2;
 
-fn id_of(producer: ProducerId) -> String {
+fn transactional_id_of(producer: ProducerId) -> String {
     format!("{GATEWAY_PREFIX}{:x}", producer.0)
 }
 
@@ -26,10 +26,12 @@ impl Transactions {
     /// The partition of the topic that coordinates a gateway's producer; `None` if the topic does not exist yet.
     #[must_use]
     pub fn partition_of_gateway(&self, producer: ProducerId) -> Option<i32> {
-        self.partition_of(&id_of(producer))
+        self.partition_of(&transactional_id_of(producer))
     }
 
-    /// Begins a transaction with all its partitions. The producer keeps the timeout of its first one.
+    /// Begins a transaction, with all its partitions, that the broker's gateway runs on behalf of an AMQP or STOMP client. The call may be repeated.
+    ///
+    /// Epoch 0 is the producer's first transaction, which also initializes its transactional id. Later ones keep that `timeout`.
     #[env::boxed]
     pub async fn begin_for_gateway(
         &self,
@@ -40,21 +42,21 @@ impl Transactions {
         if producer.epoch == ProducerEpoch(0) {
             let timeout_ms = i32::try_from(timeout.as_millis()).unwrap_or(i32::MAX);
             let init = InitRequest {
-                transactional_id: id_of(producer.id),
+                transactional_id: transactional_id_of(producer.id),
                 timeout_ms: timeout_ms.min(self.timeout_max_ms),
                 // Name a previous epoch that never existed, so that a late repetition of this call cannot take the id over.
                 known: Some(Producer { epoch: ProducerEpoch(i16::MAX), ..producer }),
                 fresh: Some(producer.id),
             };
-            match self.change(TransactionRequest::Init(init)).await {
+            match self.submit_for_gateway(TransactionRequest::Init(init)).await {
                 // `ProducerFenced` means that an earlier call has already initialized the id.
                 Ok(()) | Err(TransactionError::ProducerFenced) => {}
                 Err(error) => return Err(error),
             }
         }
 
-        self.change(TransactionRequest::AddPartitions(AddPartitionsRequest {
-            transactional_id: id_of(producer.id),
+        self.submit_for_gateway(TransactionRequest::AddPartitions(AddPartitionsRequest {
+            transactional_id: transactional_id_of(producer.id),
             producer,
             partitions,
             version: GATEWAY_VERSION,
@@ -64,7 +66,9 @@ impl Transactions {
         .await
     }
 
-    /// Ends a transaction, and returns whether it is committed. If it cannot commit, it is aborted. An error leaves the outcome open.
+    /// Ends a transaction that the broker's gateway runs on behalf of an AMQP or STOMP client. With `commits`, tries to commit it, and aborts it if that is impossible.
+    ///
+    /// Returns whether it is committed. After an error, the outcome is unknown.
     #[env::boxed]
     pub async fn end_for_gateway(
         &self,
@@ -72,8 +76,8 @@ impl Transactions {
         commits: bool,
     ) -> Result<bool, TransactionError> {
         let end = |commit| {
-            self.change(TransactionRequest::End(EndRequest {
-                transactional_id: id_of(producer.id),
+            self.submit_for_gateway(TransactionRequest::End(EndRequest {
+                transactional_id: transactional_id_of(producer.id),
                 producer,
                 commit,
                 version: GATEWAY_VERSION,
@@ -87,37 +91,41 @@ impl Transactions {
             match end(true).await {
                 Ok(()) => return Ok(true),
                 Err(error) if error.is_retriable() => return Err(error),
-                // A recovery fences a committed transaction too. Only an accepted abort proves the outcome.
+                // This does not prove an abort, because an unclean election fences a committed transaction too. Only an accepted abort proves the outcome.
                 Err(_) => {}
             }
         }
         end(false).await.map(|()| false)
     }
 
-    /// Waits until all partitions of the producer's last transaction have their markers.
+    /// Waits until all partitions of a gateway producer's last transaction have their end markers. This node has to be its coordinator.
     #[env::boxed]
     pub async fn await_markers(&self, producer: ProducerId) -> Result<(), TransactionError> {
-        let id = id_of(producer);
-        let number = self.partition_of(&id).ok_or(TransactionError::NotCoordinator)?;
+        let id = transactional_id_of(producer);
+        let index = self.partition_of(&id).ok_or(TransactionError::NotCoordinator)?;
         loop {
-            let mut reported = pin!(self.reports_of(number).notified());
-            reported.as_mut().enable();
-            let shard = self.coordinator.shard(number).ok_or(TransactionError::NotCoordinator)?;
+            // Registered before the check, so that no notification is missed.
+            let mut markers_written = pin!(self.markers_written_signal(index).notified());
+            markers_written.as_mut().enable();
+            let shard = self.coordinator.shard(index).ok_or(TransactionError::NotCoordinator)?;
             let mut is_open = None;
-            shard.look(|it| is_open = Some(it.shard.is_open(&id)));
+            shard.look(|machine| is_open = Some(machine.shard.is_open(&id)));
             if !is_open.ok_or(TransactionError::CoordinatorLoadInProgress)? {
                 return Ok(());
             }
-            reported.await;
+            markers_written.await;
         }
     }
 
-    pub(super) fn reports_of(&self, shard: i32) -> &Notify {
-        &self.reports[shard.unsigned_abs() as usize % self.reports.len()]
+    pub(super) fn markers_written_signal(&self, shard: i32) -> &Notify {
+        &self.markers_written[shard.unsigned_abs() as usize % self.markers_written.len()]
     }
 
-    async fn change(&self, request: TransactionRequest) -> Result<(), TransactionError> {
-        match self.carry_out(request).await {
+    async fn submit_for_gateway(
+        &self,
+        request: TransactionRequest,
+    ) -> Result<(), TransactionError> {
+        match self.handle_request(request).await {
             TransactionReply::Init(outcome) | TransactionReply::End(outcome) => outcome.map(drop),
             TransactionReply::AddPartitions(outcome) => outcome.map(drop),
             other => unreachable!("a gateway was answered with {other:?}"),

@@ -17,23 +17,24 @@ use replication::{AppendRefusal, Appended, Partition, Unacknowledged};
 use super::driver::Transactions;
 use crate::coordinator::DueTask;
 use crate::groups::OFFSETS_TOPIC;
-use crate::requests::{REPLICATED_WITHIN, WriteMarkers};
+use crate::requests::{REPLICATED_WRITE_TIMEOUT, WriteMarkers};
 use coordinators::transactions::{Ending, MarkersWritten, TopicPartition};
 use replicas::TopicRef;
 use replicas::append::acknowledged;
 use replicas::error::PartitionError;
 
 /// The first wait before markers are repeated. It doubles.
-const RETRY_MIN: Duration = Duration::from_millis(10);
-const RETRY_MAX: Duration = Duration::from_secs(1);
+const RETRY_BACKOFF_MIN: Duration = Duration::from_millis(10);
+const RETRY_BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 /// Why a marker was not written.
 #[derive(Debug, thiserror::Error)]
+#[deprecated = "RN:pub:6405588:MarkerFault:MarkerError"]
 pub enum MarkerFault {
     /// The partition cannot be used here.
     #[error(transparent)]
     Partition(#[from] PartitionError),
-    /// The log refused the marker.
+    /// The log rejected the marker.
     #[error(transparent)]
     Append(#[from] AppendRefusal),
     /// The marker is in the log, but not on all replicas that have to store it.
@@ -58,22 +59,22 @@ impl MarkerFault {
 }
 
 impl Transactions {
-    /// Writes a marker to partitions that this broker leads, and waits until all in-sync replicas have it.
-    /// Returns an outcome for each partition, in order.
+    /// Writes a transaction's end marker to partitions that this broker leads, and waits until all in-sync replicas have it. Returns an outcome for each partition, in order.
     #[env::boxed]
     pub async fn write_markers(
         &self,
         marker: &Marker,
         partitions: &[TopicPartition],
     ) -> Vec<Result<(), MarkerFault>> {
+        // All markers are appended first, so that they are replicated at the same time.
         let appended: Vec<_> = partitions
             .iter()
-            .map(|(topic, number)| {
+            .map(|(topic, index)| {
                 if self.node.is_cut_off() {
                     return Err(PartitionError::NotLeader.into());
                 }
-                let replica = self.replicas.topic(TopicRef::Name(topic))?.partition(*number)?;
-                // A mirror has refused the records of this cluster's transactions.
+                let replica = self.replicas.topic(TopicRef::Name(topic))?.partition(*index)?;
+                // A mirrored partition is read-only, so it has no records of this cluster's transactions.
                 if replica.is_mirror() {
                     return Ok(None);
                 }
@@ -95,14 +96,13 @@ impl Transactions {
                             .map_err(MarkerFault::from),
                     )
                 }
-                Err(fault) => Err(fault),
+                Err(error) => Err(error),
             });
         }
         outcomes
     }
 
-    /// Syncs the log of a relaxed topic after an abort marker. If a power loss took only that marker, the producer's next commit would
-    /// cover the aborted records.
+    /// Syncs the log after an abort marker, if the topic has `durability=relaxed`. If a power loss took only that marker, the producer's next commit would cover the aborted records.
     async fn sync_abort(&self, replica: &Partition) -> Result<(), MarkerFault> {
         let is_relaxed = replica.config().durability == Durability::Relaxed;
         let Some(log) = replica.open_log().filter(|_| is_relaxed) else { return Ok(()) };
@@ -128,33 +128,35 @@ impl Transactions {
         }
     }
 
-    /// Ends transactions whose outcome is decided, as long as the broker runs.
-    pub(crate) async fn end_transactions(self: Arc<Transactions>) {
-        let Some(mut endings) = self.endings.lock().take() else { return };
+    /// Starts a task for each transaction whose outcome the coordinator has decided, which writes its markers. Runs as long as the broker does. Only the first call does anything.
+    pub(crate) async fn run_marker_writer(self: Arc<Transactions>) {
+        let Some(mut marker_writes) = self.marker_writes.lock().take() else { return };
         // Dropping this set ends its tasks together with this one.
-        let mut running = JoinSet::supervised(&self.node.env.supervisor);
+        let mut tasks = JoinSet::supervised(&self.node.env.supervisor);
         loop {
             tokio::select! {
-                due = endings.recv() => match due {
-                    Some(due) => drop(running.spawn(self.clone().end_transaction(due))),
+                task = marker_writes.recv() => match task {
+                    Some(task) => drop(tasks.spawn(self.clone().write_transaction_markers(task))),
                     None => return,
                 },
-                Some(_) = running.join_next() => {}
+                Some(_) = tasks.join_next() => {}
             }
         }
     }
 
-    /// Writes the markers of one decided transaction to all its partitions, and reports them to the shard. Retries until all are
-    /// written, or this broker no longer coordinates the shard.
-    async fn end_transaction(self: Arc<Transactions>, due: DueTask<Ending>) {
-        let DueTask { shard, epoch, after, task: mut ending } = due;
-        let coordinated = self.coordinator.shard(shard);
-        let Some(coordinated) = coordinated.filter(|shard| shard.epoch() == epoch) else { return };
-        if acknowledged(coordinated.partition(), after, epoch).await.is_err() {
+    /// Writes the markers of one decided transaction to all its partitions, once the decision is committed, and reports them to the coordinator's state machine. Retries until all are written, or this broker no longer coordinates that partition of the state topic (the shard).
+    async fn write_transaction_markers(self: Arc<Transactions>, task: DueTask<Ending>) {
+        let DueTask { shard, epoch, after: decision_end, task: mut ending } = task;
+        let coordinator_shard = self.coordinator.shard(shard);
+        let Some(coordinator_shard) = coordinator_shard.filter(|shard| shard.epoch() == epoch)
+        else {
+            return;
+        };
+        if acknowledged(coordinator_shard.partition(), decision_end, epoch).await.is_err() {
             return;
         }
 
-        drop(coordinated);
+        drop(coordinator_shard);
         let marker = Marker {
             producer_id: ending.producer_id,
             epoch: ending.epoch,
@@ -165,22 +167,26 @@ impl Transactions {
 
         let mut pending = std::mem::take(&mut ending.partitions);
         let mut failures = 0;
-        while self.coordinates(shard, epoch) {
-            let [mut written, mut ended, mut aborted] = <[Vec<TopicPartition>; 3]>::default();
+        while self.is_coordinator(shard, epoch) {
+            let mut written = Vec::new();
+            let mut to_end = Vec::new();
+            let mut to_abort = Vec::new();
             for topic_partition in std::mem::take(&mut pending) {
-                match self.has_other_open(&ending, &topic_partition).await {
-                    Some(false) => ended.push(topic_partition),
-                    Some(true) => aborted.push(topic_partition),
+                match self.would_commit_other_transaction(&ending, &topic_partition).await {
+                    Some(false) => to_end.push(topic_partition),
+                    // A different transaction is open there, whose own outcome was lost.
+                    Some(true) => to_abort.push(topic_partition),
+                    // The leader cannot tell yet.
                     None => pending.push(topic_partition),
                 }
             }
 
             for (marker, partitions_to_mark) in
-                [(marker, ended), (Marker { committed: false, ..marker }, aborted)]
+                [(marker, to_end), (Marker { committed: false, ..marker }, to_abort)]
             {
-                let (done, undone) = self.spread_markers(marker, partitions_to_mark).await;
+                let (done, failed) = self.send_markers(marker, partitions_to_mark).await;
                 written.extend(done);
-                pending.extend(undone);
+                pending.extend(failed);
             }
 
             if !written.is_empty() {
@@ -189,27 +195,26 @@ impl Transactions {
                     ending: ending.number,
                     partitions: written,
                 };
-                self.report(shard, report);
+                self.report_markers_written(shard, report);
             }
 
             if pending.is_empty() {
                 return;
             }
 
-            env::clock::sleep(env::doubled(RETRY_MIN, RETRY_MAX, failures)).await;
+            env::clock::sleep(env::doubled(RETRY_BACKOFF_MIN, RETRY_BACKOFF_MAX, failures)).await;
             failures = failures.saturating_add(1);
         }
     }
 
     /// Whether this broker still coordinates a shard in the same epoch.
-    fn coordinates(&self, shard: i32, epoch: LeaderEpoch) -> bool {
+    fn is_coordinator(&self, shard: i32, epoch: LeaderEpoch) -> bool {
         let shard = self.coordinator.shard(shard);
         shard.is_some_and(|shard| shard.epoch() == epoch)
     }
 
-    /// Asks the leader of each partition to write a marker. Returns the partitions that need it no more, and the
-    /// others.
-    async fn spread_markers(
+    /// Asks the leader of each partition to write a transaction's end marker, all at the same time. Returns the partitions that need it no more, and those for which this has to be repeated.
+    async fn send_markers(
         self: &Arc<Transactions>,
         marker: Marker,
         partitions: Vec<TopicPartition>,
@@ -218,27 +223,29 @@ impl Transactions {
         let mut written = Vec::new();
         let mut pending = Vec::new();
         let mut by_leader: BTreeMap<NodeId, Vec<TopicPartition>> = BTreeMap::new();
-        for (topic, number) in partitions {
-            let known = image.topic(&topic).and_then(|topic| topic.partition(number));
-            match known.map(|partition| partition.leader) {
+        for (topic, index) in partitions {
+            let metadata = image.topic(&topic).and_then(|topic| topic.partition(index));
+            match metadata.map(|partition| partition.leader) {
                 // The topic is deleted.
-                None => written.push((topic, number)),
-                Some(Some(leader)) => by_leader.entry(leader).or_default().push((topic, number)),
-                Some(None) => pending.push((topic, number)),
+                None => written.push((topic, index)),
+                Some(Some(leader)) => by_leader.entry(leader).or_default().push((topic, index)),
+                // The partition has no leader.
+                Some(None) => pending.push((topic, index)),
             }
         }
 
-        let mut asked = JoinSet::new();
+        let mut calls = JoinSet::new();
         for (leader, partitions) in by_leader {
             let transactions = self.clone();
-            asked.spawn(async move {
-                let is_written = transactions.have_written(leader, &marker, &partitions).await;
+            calls.spawn(async move {
+                let is_written =
+                    transactions.send_marker_to_leader(leader, &marker, &partitions).await;
                 (partitions, is_written)
             });
         }
 
-        while let Some(answer) = asked.join_next().await {
-            let (partitions, is_written) = answer.unwrap_or_default();
+        while let Some(result) = calls.join_next().await {
+            let (partitions, is_written) = result.unwrap_or_default();
             for (partition, is_written) in partitions.into_iter().zip(is_written) {
                 if is_written { written.push(partition) } else { pending.push(partition) }
             }
@@ -246,15 +253,15 @@ impl Transactions {
         (written, pending)
     }
 
-    /// Has `leader` write the marker to `partitions`. Returns for each whether it no longer needs the marker.
-    async fn have_written(
+    /// Has `leader` write a transaction's end marker to `partitions`. Returns for each whether it no longer needs the marker.
+    async fn send_marker_to_leader(
         &self,
         leader: NodeId,
         marker: &Marker,
         partitions: &[TopicPartition],
     ) -> Vec<bool> {
         let request = WriteMarkers { marker: *marker, partitions: partitions.to_vec() };
-        match self.node.link().call(leader, &request, REPLICATED_WITHIN).await {
+        match self.node.link().call(leader, &request, REPLICATED_WRITE_TIMEOUT).await {
             Ok(is_written) => is_written,
             Err(error) => {
                 tracing::debug!(%leader, %error, "no end markers written");

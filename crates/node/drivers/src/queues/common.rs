@@ -11,7 +11,7 @@ use metadata::TopicId;
 use uuid::Uuid;
 
 use crate::drops::Reader;
-use crate::requests::Extent;
+use crate::requests::PartitionOffsets;
 
 /// How often a subscription stores new leases, and checks for a reset that its node was not told of. It ends after `IDLE_SWEEPS_MAX`
 /// such periods without a request.
@@ -21,7 +21,9 @@ pub(super) const IDLE_SWEEPS_MAX: u32 = 6;
 /// How consumers take records. The settings of their group have different defaults for each style.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ConsumerStyle {
+    /// They fetch whole batches, as in Kafka's share groups.
     Batches,
+    /// They lease single records, as in RocketMQ.
     Leases,
     /// The caller delivers by itself, and no settings apply.
     Direct,
@@ -42,20 +44,15 @@ pub(super) struct DeletedTopic {
     pub(super) id: TopicId,
     pub(super) name: Arc<str>,
     /// The offsets of each non-empty partition that this node led.
-    pub(super) extents: Vec<Extent>,
+    pub(super) log_ranges: Vec<PartitionOffsets>,
     /// How many records waited, by the name and the partition of each queue.
-    pub(super) waiting: BTreeMap<(Arc<str>, i32), i64>,
+    pub(super) backlogs: BTreeMap<(Arc<str>, i32), i64>,
 }
 
-/// The kind of consumer that the queue `name` serves, for the counts of dropped messages. `is_direct` says that it belongs to AMQP.
-pub(super) fn reader_of(name: &str, is_direct: bool) -> Reader {
-    if is_direct {
-        Reader::Queue
-    } else if anchored::start_of(name).is_some() {
-        Reader::Share
-    } else {
-        Reader::Group
-    }
+/// The kind of consumer that the queue `name` serves, for the counts of dropped messages. The queue must not be one of AMQP.
+pub(super) fn consumer_kind_of(name: &str) -> Reader {
+    // Only the name of a shared subscription's queue contains a start offset then.
+    if anchored::start_of(name).is_some() { Reader::Share } else { Reader::Group }
 }
 
 pub(super) async fn sleep_until(deadline: Deadline) {

@@ -11,20 +11,19 @@ use log::ReadError;
 use records::{Batch, BatchHeader, Offset, Record, batches};
 use replication::Partition;
 
-use super::refusal::ScheduleError;
+use super::error::ScheduleError;
 use replicas::entries::{Entry, Window};
 
 /// Bytes read at a time.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// Visits the delayed records, except those of aborted transactions. The range must not pass the last stable
-/// offset. Returns the bytes read.
-pub(super) fn timers(
+/// Visits the delayed records in a range of the log, each with its timer and its batch header. Skips those of aborted transactions, so the range must not pass the last stable offset. Returns the bytes read.
+pub(super) fn for_each_delayed_record(
     partition: &Arc<Partition>,
     range: Range<Offset>,
     mut visit: impl FnMut(Timer, &Record<'_>, &BatchHeader),
 ) -> Result<usize, ScheduleError> {
-    walk(partition, range.clone(), |batch| {
+    for_each_hidden_batch(partition, range.clone(), |batch| {
         if !is_aborted(partition, &batch.header)? {
             visit_hidden(partition, batch, |hidden| match hidden {
                 Hidden::Waiting(timer, record) if range.contains(&timer.offset) => {
@@ -37,13 +36,13 @@ pub(super) fn timers(
     })
 }
 
-/// Visits the hidden records of the batches that the broker may have written itself.
-pub(super) fn notes(
+/// Visits the hidden records that the broker may have written itself for delayed delivery, such as checkpoints and snapshots. Those are in batches without a producer id. Returns the bytes read.
+pub(super) fn for_each_broker_record(
     partition: &Arc<Partition>,
     range: Range<Offset>,
     mut visit: impl FnMut(Hidden<'_>),
 ) -> Result<usize, ScheduleError> {
-    walk(partition, range, |batch| {
+    for_each_hidden_batch(partition, range, |batch| {
         if batch.header.producer_id.is_none() {
             visit_hidden(partition, batch, &mut visit);
         }
@@ -51,8 +50,8 @@ pub(super) fn notes(
     })
 }
 
-/// The record at an offset, hidden or not. `None` if the log does not have it.
-pub(super) fn entry(
+/// Reads the record at an offset, even if it is hidden from consumers. `None` if the log does not have it.
+pub(super) fn read_entry(
     partition: &Arc<Partition>,
     offset: Offset,
 ) -> Result<Option<Entry>, ScheduleError> {
@@ -60,16 +59,19 @@ pub(super) fn entry(
     if !(log.log_start()..log.log_end()).contains(&offset) {
         return Ok(None);
     }
-    let found = log.read(offset, Offset::MAX, 0, true);
-    let stored = found.inspect_err(|error| _ = partition.awaits_repair(error))?.load()?;
-    Batch::parse(&stored)
+    // Reads exactly one batch.
+    let (bytes_max, at_least_one_batch) = (0, true);
+    let slice = log.read(offset, Offset::MAX, bytes_max, at_least_one_batch);
+    // `awaits_repair` also reports damage, which starts the repair.
+    let batch_bytes = slice.inspect_err(|error| _ = partition.awaits_repair(error))?.load()?;
+    Batch::parse(&batch_bytes)
         .and_then(|batch| batch.check_crc())
-        .map_err(|_| ScheduleError::Gap(offset))?;
-    Ok(unpack(&stored, offset))
+        .map_err(|_| ScheduleError::UnreadableOffset(offset))?;
+    Ok(extract_entry(&batch_bytes, offset))
 }
 
 /// Extracts the record at `offset` from a batch. `None` if the batch has no such record or cannot be read.
-pub(super) fn unpack(batch: &Bytes, offset: Offset) -> Option<Entry> {
+pub(super) fn extract_entry(batch: &Bytes, offset: Offset) -> Option<Entry> {
     let mut window = Window::at(offset);
     window.unpack(&Batch::parse(batch).ok()?, batch).ok()?;
     window.entries.into_iter().next().filter(|entry| entry.offset == offset)
@@ -83,16 +85,17 @@ pub(super) fn is_aborted(
     if !header.attributes.is_transactional() {
         return Ok(false);
     }
-    let at = header.last_offset();
-    let aborted = partition.log()?.aborted(at, at.next())?;
-    let mut of_producer = aborted.iter().filter(|it| Some(it.producer_id) == header.producer_id);
-    Ok(of_producer.any(|it| (it.first..=it.last).contains(&at)))
+    let last_offset = header.last_offset();
+    let aborted = partition.log()?.aborted(last_offset, last_offset.next())?;
+    let mut of_producer =
+        aborted.iter().filter(|transaction| Some(transaction.producer_id) == header.producer_id);
+    Ok(of_producer.any(|transaction| (transaction.first..=transaction.last).contains(&last_offset)))
 }
 
 /// Visits the hidden records of a batch. If the batch is damaged, logs that instead of failing.
 fn visit_hidden(partition: &Partition, batch: &Batch<'_>, visit: impl FnMut(Hidden<'_>)) {
     if let Err(error) = each_hidden(batch, visit) {
-        report_damage(
+        log_damage(
             partition,
             batch.header.base_offset..batch.header.next_offset(),
             &error.to_string(),
@@ -100,7 +103,7 @@ fn visit_hidden(partition: &Partition, batch: &Batch<'_>, visit: impl FnMut(Hidd
     }
 }
 
-fn report_damage(partition: &Partition, offsets: Range<Offset>, error: &str) {
+fn log_damage(partition: &Partition, offsets: Range<Offset>, error: &str) {
     tracing::error!(
         topic = %partition.id().topic, partition = partition.id().index,
         first = %offsets.start, end = %offsets.end, error,
@@ -108,45 +111,49 @@ fn report_damage(partition: &Partition, offsets: Range<Offset>, error: &str) {
     );
 }
 
-/// Visits the batches with hidden records that overlap the range. Returns the bytes read.
-fn walk(
+/// Visits the batches that overlap the range and have records hidden from consumers. Returns the bytes read.
+fn for_each_hidden_batch(
     partition: &Arc<Partition>,
     range: Range<Offset>,
     visit: impl FnMut(&Batch<'_>) -> Result<(), ScheduleError>,
 ) -> Result<usize, ScheduleError> {
     let mut bytes_left = usize::MAX;
-    walk_within(partition, range, &mut bytes_left, visit).map(|()| usize::MAX - bytes_left)
+    for_each_hidden_batch_limited(partition, range, &mut bytes_left, visit)
+        .map(|()| usize::MAX - bytes_left)
 }
 
-/// Like [`walk`], but subtracts the bytes read from `bytes_left`, and stops when that reaches zero.
-pub(super) fn walk_within(
+/// Visits the batches that overlap the range and have records hidden from consumers, such as delayed ones. Subtracts the bytes read from `bytes_left`, and stops when that reaches zero.
+///
+/// Fails at damage that may still be repaired. Logs and skips records that no replica has intact.
+pub(super) fn for_each_hidden_batch_limited(
     partition: &Arc<Partition>,
     range: Range<Offset>,
     bytes_left: &mut usize,
     mut visit: impl FnMut(&Batch<'_>) -> Result<(), ScheduleError>,
 ) -> Result<(), ScheduleError> {
-    let mut at = range.start;
-    while at < range.end && *bytes_left > 0 {
+    let mut offset = range.start;
+    while offset < range.end && *bytes_left > 0 {
         let log = partition.log()?;
-        let found = match log.read(at, range.end, CHUNK_BYTES, true) {
-            // The range ends inside this batch.
-            Ok(slice) if slice.is_empty() => log.read(at, Offset::MAX, 0, true),
+        let at_least_one_batch = true;
+        let read_result = match log.read(offset, range.end, CHUNK_BYTES, at_least_one_batch) {
+            // The range ends inside this batch, so it is read alone.
+            Ok(slice) if slice.is_empty() => log.read(offset, Offset::MAX, 0, at_least_one_batch),
             other => other,
         };
-        let slice = match found {
+        let slice = match read_result {
             // Fail for now. A later attempt finds the records repaired.
             Err(error) if partition.awaits_repair(&error) => {
                 return Err(error.into());
             }
             Err(ReadError::Quarantined { damage, .. }) if partition.is_lost(&damage) => {
-                report_damage(partition, damage.first..damage.end, &damage.what);
-                at = damage.end;
+                log_damage(partition, damage.first..damage.end, &damage.what);
+                offset = damage.end;
                 continue;
             }
             other => other?,
         };
-        if slice.next <= at {
-            return Err(ScheduleError::Gap(at));
+        if slice.next <= offset {
+            return Err(ScheduleError::UnreadableOffset(offset));
         }
 
         for batch in batches(&slice.load()?) {
@@ -156,7 +163,7 @@ pub(super) fn walk_within(
             }
         }
 
-        at = slice.next;
+        offset = slice.next;
         *bytes_left = bytes_left.saturating_sub(slice.len());
     }
     Ok(())

@@ -1,6 +1,6 @@
 //! One queue at the leader of its partition, for one leader epoch.
 //!
-//! It is loading, then running, then closed. Every change goes through [`LedQueue::change`], which wakes each task
+//! It is loading, then running, then closed. Every change goes through [`LeaderQueue::update_machine`], which wakes each task
 //! that has something to do afterwards. The lock is held for the state machine only.
 
 use std::ops::Range;
@@ -21,11 +21,11 @@ pub(super) type CachedWindow = Option<(Window, OwnedSemaphorePermit)>;
 
 /// Wakes the loops of a group's task.
 #[derive(Debug, Default)]
-pub(super) struct Signals {
+pub(super) struct GroupSignals {
     pub(super) load: Notify,
     pub(super) store: Notify,
     /// Ends the pause between two writes, because a task waits for the next one.
-    pub(super) hurry: Notify,
+    pub(super) store_now: Notify,
     pub(super) timers: Notify,
     pub(super) dead_letters: Notify,
 }
@@ -40,44 +40,44 @@ pub(super) struct DropCounts {
     /// Records that compaction has removed.
     pub(super) compacted: i64,
     /// Records that have reached the delivery limit.
-    pub(super) exhausted: i64,
+    pub(super) over_delivery_limit: i64,
     /// Drops that come one by one get no further line in the log before this time.
     pub(super) quiet_until: Duration,
 }
 
-/// A queue that this broker leads.
+/// A queue (share partition) whose partition this broker leads.
 #[derive(Debug)]
-pub(super) struct LedQueue {
+pub(super) struct LeaderQueue {
     pub(super) id: QueueId,
     pub(super) partition: Arc<Partition>,
     pub(super) epoch: LeaderEpoch,
     /// Held while a consumer reads and acquires, so that the others do not read the same batches in vain.
-    pub(super) reading: tokio::sync::Mutex<CachedWindow>,
+    pub(super) read_lock: tokio::sync::Mutex<CachedWindow>,
     /// The epoch of the last unclean election of the partition that stores the queue's state, as it was when the queue was opened.
-    pub(super) state_recovered_in: LeaderEpoch,
+    pub(super) state_election_epoch: LeaderEpoch,
     /// The queue has only the records of one key, so most records of the partition belong to others.
     is_keyed: bool,
     /// Locked after `state`.
-    pub(super) missed: Mutex<DropCounts>,
+    pub(super) drop_counts: Mutex<DropCounts>,
     /// Set while an attempt with an unknown outcome may have written some of the dead letters. Locked after `state`.
-    pub(super) earlier_letters: Mutex<Option<replicas::EarlierLetters>>,
-    state: Mutex<State>,
+    pub(super) possible_dead_letters: Mutex<Option<replicas::EarlierLetters>>,
+    state: Mutex<LeaderQueueState>,
     /// The version that the coordinator has. `None` once the queue is closed.
-    stored: watch::Sender<Option<u64>>,
-    signals: Arc<Signals>,
+    stored_version: watch::Sender<Option<u64>>,
+    signals: Arc<GroupSignals>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct LeaderQueueState {
     /// `None` while the queue is loading.
     machine: Option<Queue>,
     state_epoch: i32,
     consumers: Vec<Arc<Notify>>,
     /// New consumers wait until this version is stored.
-    awaited: u64,
+    awaited_version: u64,
 }
 
-impl State {
+impl LeaderQueueState {
     fn wake_consumers(&self) {
         for consumer in &self.consumers {
             consumer.notify_one();
@@ -85,26 +85,28 @@ impl State {
     }
 }
 
-impl LedQueue {
-    /// A queue on a partition that this node leads. Its state is not loaded yet.
+impl LeaderQueue {
+    /// Creates the queue `name` (a share partition) on a partition that this node leads. Its state is not loaded yet.
+    ///
+    /// `state_election_epoch` is that of the last unclean election in the queue's partition of `__share_group_state`.
     pub(super) fn new(
         id: QueueId,
         partition: Arc<Partition>,
         name: &str,
-        signals: Arc<Signals>,
-        state_recovered_in: LeaderEpoch,
-    ) -> LedQueue {
-        LedQueue {
+        signals: Arc<GroupSignals>,
+        state_election_epoch: LeaderEpoch,
+    ) -> LeaderQueue {
+        LeaderQueue {
             id,
-            state_recovered_in,
+            state_election_epoch,
             is_keyed: keyed::key_of(name).is_some(),
-            missed: Mutex::default(),
-            earlier_letters: Mutex::default(),
+            drop_counts: Mutex::default(),
+            possible_dead_letters: Mutex::default(),
             epoch: partition.leader_epoch(),
             partition,
-            reading: tokio::sync::Mutex::default(),
+            read_lock: tokio::sync::Mutex::default(),
             state: Mutex::default(),
-            stored: watch::Sender::new(Some(0)),
+            stored_version: watch::Sender::new(Some(0)),
             signals,
         }
     }
@@ -112,17 +114,18 @@ impl LedQueue {
     /// Whether the queue is not closed, and this broker still leads in its epoch.
     pub(super) fn is_current(&self) -> bool {
         let partition = &self.partition;
+        // Only a closed queue lacks version 0.
         self.has_stored(0)
             && partition.is_leader()
             && !partition.is_retired()
             && partition.leader_epoch() == self.epoch
     }
 
-    /// Installs the loaded state machine, and wakes the group's task. The first write stores the start offset, and nothing is delivered
-    /// before that.
-    pub(super) fn begin(&self, mut machine: Queue, state_epoch: i32) {
+    /// Installs the loaded state of the queue (share partition), and wakes the loops of its group's task. The first write stores the start offset, and nothing is delivered before that.
+    pub(super) fn finish_loading(&self, mut machine: Queue, state_epoch: i32) {
         machine.touch();
-        *self.earlier_letters.lock() =
+        // The previous leader may have written dead letters for the records that still wait for one.
+        *self.possible_dead_letters.lock() =
             machine.dead().next().map(|_| replicas::EarlierLetters::Recent);
         let mut state = self.state.lock();
         state.machine = Some(machine);
@@ -134,19 +137,19 @@ impl LedQueue {
 
     /// Closes the queue, and wakes all tasks that wait for it.
     pub(super) fn close(&self) {
-        self.stored.send_replace(None);
+        self.stored_version.send_replace(None);
         self.state.lock().wake_consumers();
     }
 
     /// Adds a consumer.
-    pub(super) fn join(&self, consumer: Arc<Notify>) {
+    pub(super) fn add_consumer(&self, consumer: Arc<Notify>) {
         self.state.lock().consumers.push(consumer);
     }
 
-    /// Forces a write, and returns its version. That version gets stored only if the queue has not been reset or deleted by now.
-    pub(super) fn verify(&self) -> u64 {
+    /// Forces a write of the queue's state, and returns the version that it will store. The coordinator rejects that write if the queue was reset or deleted, or has another leader. So once the version is stored, the state in memory is known to be valid.
+    pub(super) fn force_write(&self) -> u64 {
         let mut state = self.state.lock();
-        state.awaited = match &mut state.machine {
+        state.awaited_version = match &mut state.machine {
             Some(machine) => {
                 machine.touch();
                 machine.version()
@@ -156,52 +159,53 @@ impl LedQueue {
         };
 
         self.signals.store.notify_one();
-        self.signals.hurry.notify_one();
-        state.awaited
+        self.signals.store_now.notify_one();
+        state.awaited_version
     }
 
     /// Removes a consumer, and wakes the group's task, which closes idle queues.
-    pub(super) fn leave(&self, consumer: &Arc<Notify>) {
+    pub(super) fn remove_consumer(&self, consumer: &Arc<Notify>) {
         self.state.lock().consumers.retain(|other| !Arc::ptr_eq(other, consumer));
         self.signals.store.notify_one();
     }
 
-    /// Whether closing the queue would disturb nobody and lose nothing.
+    /// Whether closing the queue (share partition) would disturb nobody and lose nothing: it has no consumers, no unstored changes, no running timer, and no dead letter to write.
     pub(super) fn is_idle(&self) -> bool {
         let state = self.state.lock();
-        let is_at_rest = |machine: &Queue| {
+        let has_no_work = |machine: &Queue| {
             self.has_stored(machine.version())
                 && machine.deadline().is_none()
                 && machine.dead().next().is_none()
         };
-        state.consumers.is_empty() && state.machine.as_ref().is_none_or(is_at_rest)
+        state.consumers.is_empty() && state.machine.as_ref().is_none_or(has_no_work)
     }
 
-    /// Looks at the machine. `None` while the queue is loading.
-    pub(super) fn look<T>(&self, look: impl FnOnce(&Queue) -> T) -> Option<T> {
-        self.state.lock().machine.as_ref().map(look)
+    /// Calls `read` with the queue's state machine. `None` while the queue is loading.
+    pub(super) fn with_machine<T>(&self, read: impl FnOnce(&Queue) -> T) -> Option<T> {
+        self.state.lock().machine.as_ref().map(read)
     }
 
-    /// Changes the machine, and wakes each task for which the change brings work. `None` while the queue is loading.
-    pub(super) fn change<T>(
+    /// Changes the state machine of the queue (share partition), and wakes each task for which the change brings work: the loops that store, write dead letters and run timers, and the consumers. Returns the result of `change`, or `None` while the queue is loading.
+    pub(super) fn update_machine<T>(
         &self,
-        rules: &Rules,
+        config: &Rules,
         change: impl FnOnce(&mut Queue) -> T,
     ) -> Option<T> {
         let is_strict = true;
-        let next_offer =
-            |machine: &Queue| machine.next(Offset::ZERO, &Allowance::new(1, is_strict), rules);
+        let next_available =
+            |machine: &Queue| machine.next(Offset::ZERO, &Allowance::new(1, is_strict), config);
         let mut state = self.state.lock();
-        let is_unused = state.consumers.is_empty();
+        let has_no_consumers = state.consumers.is_empty();
         let machine = state.machine.as_mut()?;
 
         let old_version = machine.version();
         let old_deadline = machine.deadline();
-        let old_offer = next_offer(machine);
+        let old_available = next_available(machine);
         let result = change(machine);
 
         let has_changed = machine.version() > old_version;
-        if has_changed || is_unused {
+        // The store loop also closes a queue without consumers.
+        if has_changed || has_no_consumers {
             self.signals.store.notify_one();
         }
         if has_changed && machine.dead().next().is_some() {
@@ -210,20 +214,21 @@ impl LedQueue {
         if is_sooner(machine.deadline(), old_deadline) {
             self.signals.timers.notify_one();
         }
-        if is_sooner(next_offer(machine), old_offer) {
+        if is_sooner(next_available(machine), old_available) {
             state.wake_consumers();
         }
         Some(result)
     }
 
-    /// Skips offsets at which the log has nothing to deliver, and notes the records that were removed from there.
-    pub(super) fn pass(&self, machine: &mut Queue, offsets: Range<Offset>) {
+    /// Skips offsets at which the log has nothing to deliver, in `machine`, the state of this queue (share partition). Counts those whose records were deleted or compacted away as dropped.
+    pub(super) fn skip_missing(&self, machine: &mut Queue, offsets: Range<Offset>) {
         if offsets.is_empty() {
             return;
         }
 
         // The offsets fall into three parts: deleted ones up to `log_start`, compacted ones up to `cleaned_end`, and the rest.
         let clamp = |offset: Offset| offset.clamp(offsets.start, offsets.end);
+        // A queue for one key cannot tell whether the records that it never reached had that key, so it does not count them.
         let counted_end = if self.is_keyed { clamp(machine.end()) } else { offsets.end };
         let log_start = clamp(self.partition.log_start()).min(counted_end);
         let cleaned_end = if self.partition.config().cleanup.compact {
@@ -233,25 +238,26 @@ impl LedQueue {
         };
         let cleaned_end = cleaned_end.clamp(log_start, counted_end);
 
-        self.note_deleted(machine.skip(offsets.start..log_start), log_start);
-        self.missed.lock().compacted += machine.skip(log_start..cleaned_end);
+        self.count_deleted(machine.skip(offsets.start..log_start), log_start);
+        self.drop_counts.lock().compacted += machine.skip(log_start..cleaned_end);
         let log = self.partition.open_log();
+        // Retention can also free records in the middle of the log.
         for freed in log.iter().flat_map(|log| log.freed_among(&(cleaned_end..counted_end))) {
-            self.note_deleted(machine.skip(freed.clone()), freed.end);
+            self.count_deleted(machine.skip(freed.clone()), freed.end);
         }
         machine.skip(cleaned_end..offsets.end);
     }
 
-    /// Notes that `count` waiting records were below the start of the log.
-    pub(super) fn note_deleted(&self, count: i64, log_start: Offset) {
+    /// Counts `count` undelivered records that were below `log_start` as dropped.
+    pub(super) fn count_deleted(&self, count: i64, log_start: Offset) {
         if count > 0 {
-            let mut missed = self.missed.lock();
-            missed.deleted += count;
-            missed.log_start = log_start;
+            let mut drop_counts = self.drop_counts.lock();
+            drop_counts.deleted += count;
+            drop_counts.log_start = log_start;
         }
     }
 
-    /// Takes the progress that has to be written, with the version that the write stores. `None` if there is nothing new.
+    /// Takes the progress of the queue (share partition) that has to be written to its coordinator, with the version that this write stores. `None` if there is nothing new, or the queue is loading.
     pub(super) fn take_changes(&self) -> Option<(QueueState, u64)> {
         let mut state = self.state.lock();
         let state_epoch = state.state_epoch;
@@ -261,7 +267,7 @@ impl LedQueue {
         }
 
         let (start, ranges) = machine.take_changes();
-        self.missed.lock().exhausted += machine.take_exhausted();
+        self.drop_counts.lock().over_delivery_limit += machine.take_exhausted();
         let changes = QueueState {
             id: self.id,
             state_epoch,
@@ -273,11 +279,11 @@ impl LedQueue {
         Some((changes, machine.version()))
     }
 
-    /// Notes that the coordinator has stored a version, and wakes new consumers that wait. A closed queue stays closed.
-    pub(super) fn set_stored(&self, version: u64) {
+    /// Records that the coordinator has stored a version of the queue's state, and wakes new consumers that wait for it. A closed queue stays closed.
+    pub(super) fn set_stored_version(&self, version: u64) {
         let state = self.state.lock();
-        let is_awaited = !self.has_stored(state.awaited);
-        self.stored.send_modify(|stored| *stored = stored.map(|_| version));
+        let is_awaited = !self.has_stored(state.awaited_version);
+        self.stored_version.send_modify(|stored| *stored = stored.map(|_| version));
         if is_awaited {
             state.wake_consumers();
         }
@@ -285,17 +291,18 @@ impl LedQueue {
 
     /// Whether the queue is open, and the coordinator has this version or a later one.
     pub(super) fn has_stored(&self, version: u64) -> bool {
-        *self.stored.borrow() >= Some(version)
+        *self.stored_version.borrow() >= Some(version)
     }
 
-    /// Waits until a version is stored. Returns false if the queue is closed instead.
-    pub(super) async fn stored(&self, version: u64) -> bool {
-        let mut stored = self.stored.subscribe();
+    /// Waits until the coordinator has stored a version of the queue's state, and asks for that write at once. Returns false if the queue is closed instead.
+    pub(super) async fn await_stored(&self, version: u64) -> bool {
+        let mut receiver = self.stored_version.subscribe();
         if !self.has_stored(version) {
-            self.signals.hurry.notify_one();
+            self.signals.store_now.notify_one();
         }
-        let decided = stored.wait_for(|stored| stored.is_none_or(|stored| stored >= version)).await;
-        decided.is_ok_and(|stored| stored.is_some())
+        let result =
+            receiver.wait_for(|stored| stored.is_none_or(|stored| stored >= version)).await;
+        result.is_ok_and(|stored| stored.is_some())
     }
 }
 
