@@ -1,11 +1,10 @@
-//! Replication of partitions: which node has which records, and from when on they count.
+//! Replication of partitions: which node has which records, and when they are committed.
 //!
 //! [`machine`] is the state machine, without I/O. A [`Partition`] is the replica on this node: it runs that state machine over
 //! one [`log::Log`], as leader or follower. The [`Replicator`] has the streams to followers, and the tasks that copy from
 //! leaders. A partition never calls it, but leaves work for it in the [`Context`].
 //!
-//! A partition with one replica is a leader without followers. Its high watermark follows its own
-//! durable end, and the [`Replicator`] does nothing for it.
+//! A partition with one replica is a leader without followers. Its high watermark follows its own durable end offset, and the [`Replicator`] does nothing for it.
 //!
 //! This crate does not know what a record means, who may write, or how a client is answered.
 
@@ -16,9 +15,10 @@ mod throttle;
 mod waiters;
 
 pub use client::ReplicaPosition;
+pub use partition::append_blocker::Seal;
 pub use partition::context::{Context, Peer};
-pub use partition::seal::Seal;
-pub use partition::session::{AnswerFault, AnswerPart, AnswerRecords, Find};
+pub use partition::response::{AnswerFault, AnswerPart, AnswerRecords};
+pub use partition::session::Find;
 pub use partition::traffic::Traffic;
 pub use partition::{
     AppendRefusal, Appended, LogSummary, Partition, PartitionId, Storage, Unacknowledged,

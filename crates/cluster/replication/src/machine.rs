@@ -1,32 +1,26 @@
 //! The state machine of replication, without I/O, clocks or randomness.
 //!
-//! A [`Replica`] is one node's copy of a partition. It has a role, which the metadata gives it, and a
-//! high watermark, which it keeps when its role changes. Events go in: an assignment, the end of the
-//! log, a fetch of a follower, an answer of the leader, the time. What has to be done comes out: a new
-//! high watermark, a [`Step`] for the follower's log, another in-sync set to ask the controller for.
+//! A [`Replica`] is one node's copy of a partition. It has a role, which the metadata gives it, and a high watermark, which it keeps when its role changes. Events go in: new metadata, the log end offset, a follower's fetch, the leader's response, the time. Decisions come out: a new high watermark, a [`FollowerAction`] for the follower's log, an ISR to propose to the controller.
 //!
-//! Offsets are exclusive ends. Invariants:
-//! - The high watermark never moves back, except when a follower discards committed records after an
-//!   unclean election ([`Replica::cut`]).
-//! - As leader, it never passes what is held by a member of the in-sync set, or by a replica that the
-//!   controller was asked to add to it. It moves only while `min.insync.replicas` are in sync, and no
-//!   replica outside the set is eligible to lead.
-//! - A follower removes committed records only if an operator has allowed it ([`Step::GiveUp`]), or if its leader
-//!   has them all.
-//! - *Held* means on stable storage, or in memory if the topic is relaxed.
+//! Offsets are exclusive ends. A record is *stored* once it is on stable storage, or once it is in memory if the topic has `durability=relaxed`.
+//!
+//! Invariants:
+//! - The high watermark never moves back, except when a follower discards committed records after an unclean election ([`Replica::on_truncated`]).
+//! - On a leader, it never passes what is stored by a member of the ISR, or by a replica that was proposed for it. It moves only while `min.insync.replicas` are in sync, and no replica outside the ISR is eligible to lead.
+//! - A follower removes committed records only if an operator has allowed it ([`FollowerAction::QuarantineAndTruncate`]), or if its leader has them all.
 
 pub(crate) mod ends;
 pub(crate) mod follower;
 pub(crate) mod history;
+mod injected_bugs;
 pub(crate) mod leader;
-mod mutant;
 
 use metadata::{NodeId, PartitionImage};
 use records::{LeaderEpoch, Offset};
 
-use self::mutant::{Mutant, is_planted};
+use self::injected_bugs::{InjectedBug, is_injected_by_test};
 pub use ends::Ends;
-pub use follower::{FetchPosition, Follower, LeaderState, Step};
+pub use follower::{CommittedRecords, FetchPosition, Follower, LeaderState, Step};
 pub use history::{History, LogComparison, stand};
 pub use leader::{FollowerFetch, Leader, Members};
 
@@ -34,23 +28,23 @@ pub use leader::{FollowerFetch, Leader, Members};
 #[derive(Debug)]
 pub struct Replica {
     node: NodeId,
-    epoch: LeaderEpoch,
+    leader_epoch: LeaderEpoch,
     partition_epoch: i32,
     high_watermark: Offset,
-    /// The high watermark of the last process, until the log has shown how much of that it holds.
-    remembered: Offset,
+    /// The high watermark that the previous process checkpointed. It applies once the log end is known, and is zero afterwards.
+    checkpointed_high_watermark: Offset,
     min_in_sync: usize,
     /// See [`Replica::set_paused`].
     is_paused: bool,
     role: Role,
 }
 
-/// The part that a replica has in its partition.
+/// The role of a replica in its partition.
 #[derive(Debug, Default)]
 pub enum Role {
     /// Takes records from clients.
     Leader(Leader),
-    /// Copies the leader.
+    /// Fetches from the leader.
     Follower(Follower),
     /// The partition has no leader, or no replica on this node.
     #[default]
@@ -64,45 +58,47 @@ impl Replica {
     pub fn new(node: NodeId, high_watermark: Offset) -> Replica {
         Replica {
             node,
-            epoch: LeaderEpoch::NONE,
+            leader_epoch: LeaderEpoch::NONE,
             partition_epoch: -1,
             high_watermark,
-            remembered: Offset::ZERO,
+            checkpointed_high_watermark: Offset::ZERO,
             min_in_sync: usize::MAX,
             is_paused: false,
             role: Role::None,
         }
     }
 
-    /// Tells a new replica that its last process knew that the records below `high_watermark` are committed.
+    /// Sets the high watermark that the previous process checkpointed. It takes effect once the log end is known.
     #[must_use]
+    #[deprecated = "RN:pub:9687480:remembering:with_checkpoint"]
     pub fn remembering(self, high_watermark: Offset) -> Replica {
-        let remembered = if is_planted(Mutant::RestartForgetsHighWatermark) {
+        let checkpointed = if is_injected_by_test(InjectedBug::RestartForgetsHighWatermark) {
             Offset::ZERO
         } else {
             high_watermark
         };
-        Replica { remembered, ..self }
+        Replica { checkpointed_high_watermark: checkpointed, ..self }
     }
 
-    /// Takes over what the metadata says, unless it is older than what is known. `ends` is `None` if
-    /// the log has to be recovered first; see [`Replica::opened`]. Returns the high watermark if it
-    /// moved.
+    /// Applies the partition's metadata, and becomes leader or follower if the leader or its epoch has changed. Ignores metadata that is not newer than the current one.
+    ///
+    /// `ends` is `None` if the log has to be recovered first; see [`Replica::on_log_opened`]. Returns the high watermark if it moved.
+    #[deprecated = "RN:pub:7144200:assign:apply_metadata"]
     pub fn assign(&mut self, image: &PartitionImage, ends: Option<Ends>) -> Option<Offset> {
-        let known = (self.epoch, self.partition_epoch);
-        if (image.leader_epoch, image.partition_epoch) <= known
-            && !is_planted(Mutant::DeposedControllerIsObeyed)
+        let current_epochs = (self.leader_epoch, self.partition_epoch);
+        if (image.leader_epoch, image.partition_epoch) <= current_epochs
+            && !is_injected_by_test(InjectedBug::DeposedControllerIsObeyed)
         {
             return None;
         }
 
-        let recalled = ends.and_then(|ends| self.recall(ends));
-        let is_new_epoch = image.leader_epoch > self.epoch;
-        self.epoch = image.leader_epoch;
+        let restored = ends.and_then(|ends| self.restore_checkpoint(ends));
+        let is_new_epoch = image.leader_epoch > self.leader_epoch;
+        self.leader_epoch = image.leader_epoch;
         self.partition_epoch = image.partition_epoch;
         match &mut self.role {
             Role::Leader(leader) if !is_new_epoch && image.leader == Some(self.node) => {
-                leader.set_members(self.node, image);
+                leader.update_replicas_and_isr(self.node, image);
             }
             Role::Follower(follower)
                 if !is_new_epoch && image.leader == Some(follower.leader()) => {}
@@ -111,147 +107,150 @@ impl Replica {
                     Some(leader) if leader == self.node => {
                         Role::Leader(Leader::new(self.node, image, ends, self.high_watermark))
                     }
-                    Some(leader) if image.replicas.contains(&self.node) => {
-                        Role::Follower(Follower::new(
-                            leader,
-                            &image.safety,
-                            image.complete().any(|it| it == self.node),
-                            ends,
-                            self.high_watermark,
-                        ))
-                    }
+                    Some(leader) if image.replicas.contains(&self.node) => Role::Follower(
+                        Follower::new(self.node, leader, image, ends, self.high_watermark),
+                    ),
                     Some(_) | None => Role::None,
                 };
             }
         }
-        self.advance().or(recalled)
+        self.advance_high_watermark().or(restored)
     }
 
-    /// Raises the high watermark to the one remembered from the last process, as far as the log holds it. Returns it if it moved.
-    fn recall(&mut self, ends: Ends) -> Option<Offset> {
-        let recalled = std::mem::take(&mut self.remembered).min(ends.held);
-        self.raise_high_watermark(recalled)
+    /// Raises the high watermark to the checkpointed one, but not past the stored records. Returns it if it moved.
+    fn restore_checkpoint(&mut self, ends: Ends) -> Option<Offset> {
+        let restored = std::mem::take(&mut self.checkpointed_high_watermark).min(ends.held);
+        self.raise_high_watermark(restored)
     }
 
-    /// The log was opened, and recovered if necessary. Returns the high watermark if it moved.
+    /// Records the end offsets of a log that was just opened, and recovered if necessary. Returns the high watermark if it moved.
+    #[deprecated = "RN:pub:8657985:opened:on_log_opened"]
     pub fn opened(&mut self, ends: Ends) -> Option<Offset> {
         if let Role::Leader(leader) = &mut self.role {
-            leader.opened(ends);
+            leader.on_log_opened(ends);
         }
-        let recalled = self.recall(ends);
-        self.held(ends.held).or(recalled)
+        let restored = self.restore_checkpoint(ends);
+        self.held(ends.held).or(restored)
     }
 
-    /// The replica holds everything below `end`. Returns the high watermark if it moved.
-    pub fn held(&mut self, end: Offset) -> Option<Offset> {
+    /// Records that this replica has stored all records below `stored_end`. Returns the high watermark if it moved.
+    #[deprecated = "RN:pub:5196059:held:on_stored"]
+    pub fn held(&mut self, stored_end: Offset) -> Option<Offset> {
         match &mut self.role {
-            Role::Leader(leader) => leader.held(end),
-            Role::Follower(follower) => follower.held(end),
+            Role::Leader(leader) => leader.on_stored(stored_end),
+            Role::Follower(follower) => follower.on_stored(stored_end),
             Role::None => return None,
         }
-        self.advance()
+        self.advance_high_watermark()
     }
 
-    /// A follower holds everything below `fetched.offset`, and these are records of this leader
-    /// ([`LogComparison::Matches`]). Returns the high watermark if it moved.
-    pub fn fetched(&mut self, fetched: FollowerFetch, log_end: Offset) -> Option<Offset> {
+    /// Records, on the leader, that a follower has stored all records below `fetch.offset`. The caller has checked that the follower's log is a prefix of the leader's. Returns the high watermark if it moved.
+    #[deprecated = "RN:pub:4263161:fetched:on_follower_fetch"]
+    pub fn fetched(&mut self, fetch: FollowerFetch, log_end: Offset) -> Option<Offset> {
         let Role::Leader(leader) = &mut self.role else { return None };
-        leader.fetched(fetched, log_end, self.high_watermark);
-        self.advance()
+        leader.on_follower_fetch(fetch, log_end, self.high_watermark);
+        self.advance_high_watermark()
     }
 
-    /// Sets whether a follower lacks the oldest records, which keeps it out of the in-sync set.
+    /// Sets whether a follower lacks the oldest retained records, which keeps it out of the ISR.
     pub fn set_starts_late(&mut self, node: NodeId, is_late: bool) {
         if let Role::Leader(leader) = &mut self.role {
             leader.set_starts_late(node, is_late);
         }
     }
 
-    /// Notices replicas that have been behind for longer than `lag_max`. To be called about once a
-    /// second while [`Leader::is_settled`] is false. Returns the high watermark if it moved.
+    /// Marks the followers that have been behind for longer than `max_lag` (`replica.lag.time.max.ms`) as lagging. Call it about once a second until [`Leader::are_followers_caught_up`]. Returns the high watermark if it moved.
+    #[deprecated = "RN:pub:8961277:tick:check_follower_lag"]
     pub fn tick(
         &mut self,
         now: std::time::Duration,
-        lag_max: std::time::Duration,
+        max_lag: std::time::Duration,
         log_end: Offset,
     ) -> Option<Offset> {
         let Role::Leader(leader) = &mut self.role else { return None };
-        leader.tick(now, lag_max, log_end);
-        self.advance()
+        leader.check_follower_lag(now, max_lag, log_end);
+        self.advance_high_watermark()
     }
 
-    /// The in-sync set to ask the controller for, if it should be another one. Until the metadata
-    /// changes or the request is refused, records count only if both sets hold them. `is_eligible`
-    /// says whether a node is alive in the given broker epoch.
+    /// The ISR to propose to the controller, if it has to change. Until the metadata changes or the controller rejects the proposal, a record is committed only if both the old and the new ISR have it. `is_eligible` says whether a node is alive in the given broker epoch.
+    #[deprecated = "RN:pub:9476644:ask:propose_isr"]
     pub fn ask(&mut self, is_eligible: impl Fn(NodeId, i64) -> bool) -> Option<Members> {
         let Role::Leader(leader) = &mut self.role else { return None };
-        leader.ask(self.high_watermark, is_eligible)
+        leader.propose_isr(self.high_watermark, is_eligible)
     }
 
-    /// Whether [`Replica::ask`] would return a set.
+    /// Whether [`Replica::propose_isr`] would return an ISR.
     #[must_use]
+    #[deprecated = "RN:pub:8508809:wants_change:needs_isr_change"]
     pub fn wants_change(&self, is_eligible: impl Fn(NodeId, i64) -> bool) -> bool {
-        matches!(&self.role, Role::Leader(leader) if leader.wants_change(self.high_watermark, is_eligible))
+        matches!(&self.role, Role::Leader(leader) if leader.needs_isr_change(self.high_watermark, is_eligible))
     }
 
-    /// The controller did not answer. It may have made the change, so it still counts, and
-    /// [`Replica::ask`] returns the same set again.
+    /// Records that the controller did not respond to the proposed ISR. It may have made the change, so the proposal stays pending, and [`Replica::propose_isr`] returns it again.
+    #[deprecated = "RN:pub:5491049:unanswered:on_isr_change_unanswered"]
     pub fn unanswered(&mut self) {
         if let Role::Leader(leader) = &mut self.role {
-            leader.unanswered();
+            leader.on_isr_change_unanswered();
         }
     }
 
-    /// The controller refused the change and did not make it before either. Returns the high watermark
-    /// if it moved.
+    /// Drops the proposed ISR, which the controller has rejected and has not applied earlier either. Returns the high watermark if it moved.
+    #[deprecated = "RN:pub:6677906:refused:on_isr_change_rejected"]
     pub fn refused(&mut self) -> Option<Offset> {
         if let Role::Leader(leader) = &mut self.role {
-            leader.refused();
+            leader.on_isr_change_rejected();
         }
-        self.advance()
+        self.advance_high_watermark()
     }
 
-    /// What a follower has to do with the answer to a fetch, and the high watermark if it moved. `asked` is
-    /// the position that the follower reported in that fetch.
+    /// Decides what a follower does with the leader's response to a fetch from `fetch_position`. Returns that action, and the high watermark if it moved. A replica that is no follower ignores the response.
+    #[deprecated = "RN:pub:9339825:answered:on_fetch_response"]
     pub fn answered(
         &mut self,
         log: &impl History,
-        asked: FetchPosition,
+        fetch_position: FetchPosition,
         leader: &LeaderState,
-        may_lose_committed: bool,
+        committed_records: CommittedRecords,
     ) -> (Step, Option<Offset>) {
         let Role::Follower(follower) = &mut self.role else { return (Step::Ignore, None) };
-        let step = follower.answered(log, asked, leader, self.high_watermark, may_lose_committed);
-        (step, self.advance())
+        let action = follower.on_fetch_response(
+            log,
+            fetch_position,
+            leader,
+            self.high_watermark,
+            committed_records,
+        );
+        (action, self.advance_high_watermark())
     }
 
-    /// Records were removed from the log of a follower, which now has `start..end`. Returns the high
-    /// watermark, which may have moved in either direction: everything below `start` was committed.
-    pub fn cut(&mut self, start: Offset, end: Offset) -> Offset {
+    /// Records that a follower's log was truncated and now has the offsets `log_start..log_end`. Returns the high watermark, which may have moved in either direction: everything below `log_start` was committed.
+    #[deprecated = "RN:pub:6221283:cut:on_truncated"]
+    pub fn cut(&mut self, log_start: Offset, log_end: Offset) -> Offset {
         if let Role::Follower(follower) = &mut self.role {
-            follower.cut(end);
+            follower.on_truncated(log_end);
         }
-        self.high_watermark = self.high_watermark.clamp(start, end);
+        self.high_watermark = self.high_watermark.clamp(log_start, log_end);
         self.high_watermark
     }
 
-    /// Whether this replica leads, and enough replicas are in sync to go on without one on a demoted node.
+    /// Whether this replica leads, and its ISR is large enough to do without the replicas on demoted (slow) brokers.
     #[must_use]
+    #[deprecated = "RN:pub:8178766:can_spare_demoted:can_exclude_demoted"]
     pub fn can_spare_demoted(&self) -> bool {
-        let needed = self.min_in_sync.max(metadata::limits::IN_SYNC_WITHOUT_DEMOTED_MIN);
-        matches!(&self.role, Role::Leader(leader) if leader.in_sync() >= needed && !leader.is_held_up())
+        let min_isr_size = self.min_in_sync.max(metadata::limits::IN_SYNC_WITHOUT_DEMOTED_MIN);
+        matches!(&self.role, Role::Leader(leader) if leader.in_sync() >= min_isr_size && !leader.is_held_up())
     }
 
     /// Sets `min.insync.replicas`. Returns the high watermark if it moved.
     pub fn set_min_in_sync(&mut self, count: usize) -> Option<Offset> {
         self.min_in_sync = count;
-        self.advance()
+        self.advance_high_watermark()
     }
 
-    /// A paused leader goes on replicating, but commits nothing. Returns the high watermark if it moved.
+    /// Pauses or resumes commits. A paused leader goes on replicating, but does not advance the high watermark. Returns the high watermark if it moved.
     pub fn set_paused(&mut self, is_paused: bool) -> Option<Offset> {
         self.is_paused = is_paused;
-        self.advance()
+        self.advance_high_watermark()
     }
 
     /// The high watermark.
@@ -260,24 +259,26 @@ impl Replica {
         self.high_watermark
     }
 
-    /// The high watermark to remember for the next process, also while the log was not opened yet.
+    /// The high watermark to checkpoint for the next process. It is also valid before the log was opened.
     #[must_use]
+    #[deprecated = "RN:pub:2228109:committed:high_watermark_to_checkpoint"]
     pub fn committed(&self) -> Offset {
-        self.high_watermark.max(self.remembered)
+        self.high_watermark.max(self.checkpointed_high_watermark)
     }
 
-    /// Whether the high watermark is at least what any earlier leader has shown. That is certain once
-    /// it reaches the end that the log had when the epoch began.
+    /// Whether this replica leads, and its high watermark is at least what any earlier leader has shown. That is certain once it reaches the start offset of the leader epoch.
     #[must_use]
+    #[deprecated = "RN:pub:2590609:knows_high_watermark:is_high_watermark_current"]
     pub fn knows_high_watermark(&self) -> bool {
         matches!(&self.role, Role::Leader(leader)
-            if leader.start().is_some_and(|start| self.high_watermark >= start))
+            if leader.start().is_some_and(|epoch_start| self.high_watermark >= epoch_start))
     }
 
     /// The leader epoch.
     #[must_use]
+    #[deprecated = "RN:pub:9158674:epoch:leader_epoch"]
     pub fn epoch(&self) -> LeaderEpoch {
-        self.epoch
+        self.leader_epoch
     }
 
     /// The partition epoch.
@@ -292,7 +293,7 @@ impl Replica {
         &self.role
     }
 
-    /// The leader.
+    /// The partition's leader. `None` if it has none, or has no replica on this node.
     #[must_use]
     pub fn leader(&self) -> Option<NodeId> {
         match &self.role {
@@ -303,14 +304,14 @@ impl Replica {
     }
 
     /// Raises the high watermark to what the current role knows to be committed. Returns it if it moved.
-    fn advance(&mut self) -> Option<Offset> {
-        let reached = match &self.role {
+    fn advance_high_watermark(&mut self) -> Option<Offset> {
+        let committed_end = match &self.role {
             Role::Leader(_) if self.is_paused => return None,
-            Role::Leader(leader) => leader.committed(self.min_in_sync)?,
-            Role::Follower(follower) => follower.committed(),
+            Role::Leader(leader) => leader.committed_end(self.min_in_sync)?,
+            Role::Follower(follower) => follower.committed_end(),
             Role::None => return None,
         };
-        self.raise_high_watermark(reached)
+        self.raise_high_watermark(committed_end)
     }
 
     /// Sets the high watermark to `offset` if that is higher, and returns it if it moved.
@@ -323,23 +324,20 @@ impl Replica {
     }
 }
 
-/// Whether records that end at `offset` and were appended in `epoch` are committed, given the high watermark and the `current`
-/// leader epoch, read in this order. `None` if that is not decided yet; `Some(false)` if the epoch is over, so that this node
-/// will never know.
+/// Whether records that end at `end_offset` and were appended in `append_epoch` are committed. `None` if that is not decided yet; `Some(false)` if the leader epoch is over, so that this node will never know.
 ///
-/// A new epoch is published before the high watermark can move in it. So if the epoch is still the same,
-/// the high watermark was reached by the records that were appended, and not by others in their place.
+/// The caller has to read `high_watermark` before `current_epoch`. A new epoch is published before the high watermark can move in it. So if the epoch is still the same, the high watermark was reached by the appended records, and not by others at their offsets.
 #[must_use]
 pub fn is_committed(
-    offset: Offset,
-    epoch: LeaderEpoch,
+    end_offset: Offset,
+    append_epoch: LeaderEpoch,
     high_watermark: Offset,
-    current: LeaderEpoch,
+    current_epoch: LeaderEpoch,
 ) -> Option<bool> {
-    if current != epoch && !is_planted(Mutant::WaitSurvivesEpoch) {
+    if current_epoch != append_epoch && !is_injected_by_test(InjectedBug::WaitSurvivesEpoch) {
         Some(false)
     } else {
-        (high_watermark >= offset).then_some(true)
+        (high_watermark >= end_offset).then_some(true)
     }
 }
 

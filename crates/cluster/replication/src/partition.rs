@@ -2,45 +2,41 @@
 //!
 //! Owns the role, the high watermark and the waiting tasks, and opens the log. The log is opened on first
 //! use and closed when it is idle; an idle partition costs this struct and a line in the catalogue.
-//! [`opening`] opens the log, [`leading`] serves followers, [`following`] copies from a leader.
-//! [`appending`] appends as the leader, and [`in_sync`] maintains the in-sync set.
-//! [`window`] sends ahead of acknowledgements, and [`context`] has what all partitions of a node share.
+//! [`opening`] opens the log, [`leading`] serves followers, [`following`] fetches from a leader. [`appending`] appends as the leader, and [`in_sync`] maintains the ISR. [`window`] sends ahead of acknowledgements, and [`context`] has what all partitions of a node share.
 //!
 //! Invariant: `log_start <= high_watermark <= log_end`. The high watermark is exclusive. Consumers see no
 //! record at or above it.
 //!
 //! Locks, in this order:
-//! 1. `opening`: held while the log is opened, so that one caller opens it for all.
-//! 2. `cutting`: held while a follower removes records. A change of role waits for it.
-//! 3. `leading`: held for reading during an append, for writing while the role changes. So no record is
-//!    appended in an epoch that is over, and a leader's log changes only through its own appends.
+//! 1. `open_state`: held while the log is opened, so that one caller opens it for all.
+//! 2. `truncation_lock`: held while a follower removes records. A change of role waits for it.
+//! 3. `leader_info`: held for reading during an append, for writing while the role changes. So no record is appended in an epoch that is over, and a leader's log changes only through its own appends.
 //! 4. The log's own locks.
 //! 5. `state`: the state machine, held for comparisons and never across I/O.
 //!
 //! Until the log was open once, the high watermark comes from the catalogue, which may be out of date
 //! after a crash. Clients therefore get theirs through [`Partition::log`] or [`Partition::at_rest`].
 
+pub(crate) mod append_blocker;
 mod appending;
 pub(crate) mod context;
+mod damage;
 mod delay;
-mod facts;
+mod events;
 mod following;
 mod in_sync;
 mod leading;
-mod leaving;
 mod mirror;
 mod opening;
-mod spans;
-
-pub use self::spans::{Span, Spans};
-mod reports;
+mod range_cache;
+pub(crate) mod response;
 mod safety;
-pub(crate) mod seal;
 pub(crate) mod session;
+mod status;
+mod stopping;
 mod tiers;
 pub(crate) mod traffic;
 mod transactions;
-mod trouble;
 pub(crate) mod window;
 
 use std::sync::Arc;
@@ -52,16 +48,17 @@ use metadata::{NodeId, PartitionImage, TopicId};
 use parking_lot::{Mutex, RwLock};
 use records::{LeaderEpoch, Offset};
 
-use self::context::{Context, Inbox};
-use self::leading::AttachedFollower;
+use self::context::{Context, WorkQueue};
+use self::leading::{AttachedFollower, EpochChange, OffsetUpdateTiming};
 use self::opening::OpenState;
 use crate::machine::ends::Ends;
 use crate::machine::{History as _, Replica, Role};
 use crate::throttle::Throttled;
 use crate::waiters::{PendingWakeups, Waiters};
 
-pub(crate) use self::following::{CopyOutcome, NextPosition};
+pub(crate) use self::following::{FetchOutcome, NextFetch};
 
+pub use self::range_cache::{Span, Spans};
 pub use self::safety::LogSummary;
 
 /// Identifies a partition.
@@ -71,7 +68,7 @@ pub struct PartitionId {
     pub topic_id: TopicId,
     /// The topic's name.
     pub topic: Arc<str>,
-    /// The number within the topic, from 0.
+    /// The partition's index within the topic, from 0.
     pub index: i32,
 }
 
@@ -85,6 +82,7 @@ pub struct Storage {
     /// Makes appended batches durable, many with one sync.
     pub syncer: Arc<Syncer>,
     /// How many partitions have their log there.
+    #[deprecated = "RN:pub:2076012:partitions:partition_count"]
     pub partitions: AtomicUsize,
     /// What clients have written and read there.
     pub traffic: traffic::Traffic,
@@ -99,64 +97,62 @@ pub struct Partition {
     config: ArcSwap<LogConfig>,
     /// The topic has `delivery.delay`.
     delays_delivery: AtomicBool,
-    spans: Mutex<Option<Box<Spans>>>,
+    range_cache: Mutex<Option<Box<Spans>>>,
     log: ArcSwapOption<Log>,
-    opening: Mutex<OpenState>,
-    cutting: Mutex<()>,
-    leading: RwLock<Option<LeaderInfo>>,
-    /// The number of its [`seal::Seal`]s.
-    seals: std::sync::atomic::AtomicU32,
+    open_state: Mutex<OpenState>,
+    truncation_lock: Mutex<()>,
+    leader_info: RwLock<Option<LeaderInfo>>,
+    /// The number of its [`AppendBlocker`](append_blocker::AppendBlocker)s.
+    append_blocker_count: std::sync::atomic::AtomicU32,
     /// Changes before the high watermark moves in the new epoch; see [`crate::machine::is_committed`].
     leader_epoch: AtomicI32,
-    /// The log was open in this process, so `high_watermark` and `log_start` are correct. False if a
-    /// transaction was open when it was closed.
-    known: AtomicBool,
+    /// The log was open in this process, so `high_watermark` and `closed_log_start` are correct. False if a transaction was open when it was closed.
+    are_offsets_known: AtomicBool,
     traffic: traffic::Traffic,
-    /// The partition is deleted. [`OpenState::Deleted`] says the same, but reading it can block.
-    retired: AtomicBool,
+    /// The replica is deleted or has moved away. [`OpenState::Deleted`] says the same, but reading it can block.
+    is_stopped: AtomicBool,
     /// A follower may discard committed records, because the topic allows unclean elections.
-    may_lose_committed: AtomicBool,
-    /// The data directory is an old or unsure copy, so this replica's records are no evidence against a leader until it is in
-    /// sync again.
-    is_doubted: AtomicBool,
+    allows_unclean_election: AtomicBool,
+    /// The data directory is, or may be, an old copy. So this replica's records are no evidence against a leader until it is in sync again.
+    may_be_stale: AtomicBool,
     /// Compaction keeps tombstones and markers from this offset on.
-    marks_kept_from: AtomicI64,
+    tombstones_kept_from: AtomicI64,
     /// See [`metadata::Safety::compared_epoch`].
-    compared_epoch: AtomicI32,
+    last_log_comparison_epoch: AtomicI32,
     /// The log's first offset. Valid while the log is not open.
-    log_start: AtomicI64,
-    /// The part of the log that is in the bucket.
-    remote: ArcSwapOption<metadata::Remote>,
-    /// The first offset of `remote`, or -1 without a remote part. Every read needs it.
-    remote_start: AtomicI64,
-    /// Set while a new leader has not compared its log with `remote`.
-    owed_comparison: Mutex<Option<tiers::BucketComparison>>,
-    /// See [`Partition::source_start`].
-    source_start: AtomicI64,
+    closed_log_start: AtomicI64,
+    /// The part of the log that is in tiered storage.
+    remote_log: ArcSwapOption<metadata::Remote>,
+    /// The first offset of `remote_log`, or [`NO_REMOTE_LOG`](tiers::NO_REMOTE_LOG). Every read needs it.
+    remote_log_start: AtomicI64,
+    /// Set while a new leader has not compared its log with `remote_log`.
+    pending_remote_check: Mutex<Option<tiers::RemoteLogCheck>>,
+    /// See [`Partition::mirror_source_start`].
+    mirror_source_start: AtomicI64,
     /// [`Log::is_start_decided`], while the log is closed.
-    is_start_decided: AtomicBool,
+    is_log_start_explicit: AtomicBool,
     /// [`Log::has_ended_transactions`], when the log was last closed. True until then.
     had_ended_transactions: AtomicBool,
     /// [`Log::last_stable`], when the log was last closed.
-    was_stable_to: AtomicI64,
+    closed_last_stable: AtomicI64,
     /// The epoch of the last record, [`UNKNOWN_EPOCH`] or [`NO_LOG`]. Valid while the log is not open.
-    last_epoch: AtomicI32,
+    closed_last_epoch: AtomicI32,
     high_watermark: AtomicI64,
-    state: Mutex<State>,
+    state: Mutex<PartitionState>,
     /// The tasks that wait for the high watermark.
-    waiters: Waiters,
+    high_watermark_waiters: Waiters,
     /// The tasks that wait only for this replica to store their records (acks=1).
-    own_waiters: Waiters,
+    leader_ack_waiters: Waiters,
     replica_count: AtomicUsize,
     min_in_sync: AtomicUsize,
-    /// The partition is moving to other brokers.
-    is_moving: AtomicBool,
+    /// The partition is being reassigned to other brokers.
+    is_reassigning: AtomicBool,
     /// See [`Partition::set_paused`].
     is_paused: AtomicBool,
     /// `None` while all replicas are in sync.
-    throttled: ArcSwapOption<Throttled>,
+    throttled_replicas: ArcSwapOption<Throttled>,
     /// The [`Partition::damage_digest`] that no other replica could repair, or 0.
-    beyond_repair: std::sync::atomic::AtomicU32,
+    unrepairable_damage_digest: std::sync::atomic::AtomicU32,
 }
 
 /// The log has to be opened to learn the epoch of its last record.
@@ -169,24 +165,24 @@ const NO_LOG: i32 = -3;
 #[derive(Clone, Copy, Debug)]
 struct LeaderInfo {
     epoch: LeaderEpoch,
-    in_sync: usize,
+    isr_size: usize,
     /// See [`crate::machine::Leader::is_held_up`].
-    is_held_up: bool,
+    has_eligible_leader_replicas: bool,
     is_replicated: bool,
-    writer: Writer,
+    allowed_writer: Writer,
 }
 
 impl LeaderInfo {
-    /// `None` unless the replica leads.
-    fn of(replica: &Replica, image: &PartitionImage) -> Option<LeaderInfo> {
+    /// The state that appends need, taken from the state machine and the metadata. `None` unless the replica leads. Only the mirror may write to a partition that it still copies from another cluster.
+    fn from_replica(replica: &Replica, image: &PartitionImage) -> Option<LeaderInfo> {
         let Role::Leader(leader) = replica.role() else { return None };
-        let is_mirrored = image.mirror.as_ref().is_some_and(|it| it.is_read_only());
+        let is_mirrored = image.mirror.as_ref().is_some_and(|mirror| mirror.is_read_only());
         Some(LeaderInfo {
             epoch: replica.epoch(),
-            in_sync: leader.in_sync(),
-            is_held_up: leader.is_held_up(),
+            isr_size: leader.in_sync(),
+            has_eligible_leader_replicas: leader.is_held_up(),
             is_replicated: leader.is_replicated(),
-            writer: if is_mirrored { Writer::Mirror } else { Writer::Anybody },
+            allowed_writer: if is_mirrored { Writer::Mirror } else { Writer::Anybody },
         })
     }
 }
@@ -200,36 +196,39 @@ enum Writer {
 
 /// The state machine and what changes with it, under one lock.
 #[derive(Debug)]
-struct State {
+struct PartitionState {
     replica: Replica,
-    /// The followers that read from here.
-    attached: Vec<AttachedFollower>,
-    /// The inbox of the task that copies from the leader, if that is another node.
-    fetcher: Option<Arc<Inbox>>,
+    /// The followers that fetch from here.
+    followers: Vec<AttachedFollower>,
+    /// The work queue of the task that fetches from the leader, if that is another node.
+    fetcher_queue: Option<Arc<WorkQueue>>,
     /// The replicator checks this partition for replicas that fall behind.
-    is_watched: bool,
-    /// The replicator will ask for another in-sync set.
-    is_change_due: bool,
-    /// Consumers read from followers, which therefore learn of a new high watermark at once.
-    is_read_elsewhere: bool,
+    is_lag_watched: bool,
+    /// The partition is queued for an ISR change.
+    is_isr_change_queued: bool,
+    /// When followers learn of a new high watermark: at once if consumers read from them.
+    offset_update_timing: OffsetUpdateTiming,
 }
 
 /// The result of an append.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:4031120:Appended:AppendedBatches"]
 pub struct Appended {
     /// Where the batches are in the log.
     pub info: AppendInfo,
     /// The batches are acknowledged once the high watermark has reached this offset, their exclusive end,
     /// while `epoch` lasts; see [`Partition::outcome`].
+    #[deprecated = "RN:pub:5053748:acknowledged_at:end_offset"]
     pub acknowledged_at: Offset,
     /// The leader epoch in which they were appended.
     pub epoch: LeaderEpoch,
 }
 
-/// Why an append was refused.
+/// Why an append was rejected.
 #[derive(Debug, thiserror::Error)]
+#[deprecated = "RN:pub:9377582:AppendRefusal:PartitionAppendError"]
 pub enum AppendRefusal {
-    /// The log refused the batches.
+    /// The log rejected the batches.
     #[error(transparent)]
     Log(#[from] AppendError),
     /// Fewer replicas are in sync than the topic demands.
@@ -250,8 +249,9 @@ pub enum AppendRefusal {
 
 /// Why appended records will never be acknowledged here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[deprecated = "RN:pub:1123754:Unacknowledged:AckError"]
 pub enum Unacknowledged {
-    /// The log was fenced before they were held by all in-sync replicas.
+    /// The log was fenced before all in-sync replicas had stored them.
     #[error("the log failed before the records were on stable storage")]
     Fenced,
     /// The topic was deleted before.
@@ -263,12 +263,11 @@ pub enum Unacknowledged {
 }
 
 impl Partition {
-    /// A replica on this node, in the role that the image gives it. The log is opened on first use.
+    /// A replica on this node, in the role that the metadata `image` gives it. The log is opened on first use.
     ///
-    /// The image must not be older than this process's registration as a broker: in an earlier leader
-    /// epoch, this node may have had records that it lost since.
+    /// The image must not be older than this process's registration as a broker: in an earlier leader epoch, this node may have had records that it lost since.
     ///
-    /// Until [`Partition::set_min_in_sync`] is called, records count only if all replicas are in sync.
+    /// Until [`Partition::set_min_in_sync`] is called, records are committed only if all replicas are in sync.
     #[must_use]
     pub fn new(
         id: PartitionId,
@@ -278,116 +277,122 @@ impl Partition {
         image: &PartitionImage,
         context: &Arc<Context>,
     ) -> Arc<Partition> {
-        let resting = storage.dir.resting(id.topic_id.0, id.index);
-        let start = resting.map_or(Offset::ZERO, |log| log.log_start);
-        let end = resting.map_or(Offset::ZERO, |log| log.log_end);
-        let remembered = storage.dir.saved_high_watermark(id.topic_id.0, id.index);
+        let closed_log = storage.dir.resting(id.topic_id.0, id.index);
+        let log_start = closed_log.map_or(Offset::ZERO, |log| log.log_start);
+        let log_end = closed_log.map_or(Offset::ZERO, |log| log.log_end);
+        let checkpointed = storage.dir.saved_high_watermark(id.topic_id.0, id.index);
         // Without other replicas, everything that is durable is committed.
-        let high_watermark =
-            if image.replicas.len() > 1 { remembered.min(end).max(start) } else { end };
+        let high_watermark = if image.replicas.len() > 1 {
+            checkpointed.min(log_end).max(log_start)
+        } else {
+            log_end
+        };
 
         let partition = Arc::new(Partition {
             delays_delivery: AtomicBool::new(delays_delivery),
-            spans: Mutex::default(),
+            range_cache: Mutex::default(),
             config: ArcSwap::new(config),
             context: context.clone(),
             log: ArcSwapOption::empty(),
-            opening: Mutex::default(),
-            cutting: Mutex::default(),
-            leading: RwLock::default(),
-            seals: Default::default(),
+            open_state: Mutex::default(),
+            truncation_lock: Mutex::default(),
+            leader_info: RwLock::default(),
+            append_blocker_count: Default::default(),
             leader_epoch: AtomicI32::new(LeaderEpoch::NONE.0),
-            known: AtomicBool::new(false),
+            are_offsets_known: AtomicBool::new(false),
             traffic: traffic::Traffic::default(),
-            retired: AtomicBool::new(false),
-            may_lose_committed: AtomicBool::new(false),
-            is_doubted: AtomicBool::new(context.is_folder_doubted()),
-            marks_kept_from: AtomicI64::new(0),
-            compared_epoch: AtomicI32::new(0),
-            log_start: AtomicI64::new(start.0),
-            remote: ArcSwapOption::empty(),
-            remote_start: AtomicI64::new(-1),
-            owed_comparison: Mutex::new(None),
-            source_start: AtomicI64::new(0),
-            is_start_decided: false.into(),
+            is_stopped: AtomicBool::new(false),
+            allows_unclean_election: AtomicBool::new(false),
+            may_be_stale: AtomicBool::new(context.may_data_dir_be_stale()),
+            tombstones_kept_from: AtomicI64::new(0),
+            last_log_comparison_epoch: AtomicI32::new(0),
+            closed_log_start: AtomicI64::new(log_start.0),
+            remote_log: ArcSwapOption::empty(),
+            remote_log_start: AtomicI64::new(tiers::NO_REMOTE_LOG),
+            pending_remote_check: Mutex::new(None),
+            mirror_source_start: AtomicI64::new(0),
+            is_log_start_explicit: false.into(),
             had_ended_transactions: true.into(),
-            was_stable_to: AtomicI64::new(0),
-            last_epoch: AtomicI32::new(UNKNOWN_EPOCH),
+            closed_last_stable: AtomicI64::new(0),
+            closed_last_epoch: AtomicI32::new(UNKNOWN_EPOCH),
             high_watermark: AtomicI64::new(high_watermark.0),
-            state: Mutex::new(State {
-                replica: Replica::new(storage.node, high_watermark).remembering(remembered),
-                attached: Vec::new(),
-                fetcher: None,
-                is_watched: false,
-                is_change_due: false,
-                is_read_elsewhere: false,
+            state: Mutex::new(PartitionState {
+                replica: Replica::new(storage.node, high_watermark).remembering(checkpointed),
+                followers: Vec::new(),
+                fetcher_queue: None,
+                is_lag_watched: false,
+                is_isr_change_queued: false,
+                offset_update_timing: OffsetUpdateTiming::WithNextResponse,
             }),
-            waiters: Waiters::default(),
-            own_waiters: Waiters::default(),
+            high_watermark_waiters: Waiters::default(),
+            leader_ack_waiters: Waiters::default(),
             replica_count: AtomicUsize::new(image.replicas.len()),
             min_in_sync: AtomicUsize::new(1),
-            is_moving: AtomicBool::new(false),
+            is_reassigning: AtomicBool::new(false),
             is_paused: AtomicBool::new(false),
-            throttled: ArcSwapOption::empty(),
-            beyond_repair: 0.into(),
+            throttled_replicas: ArcSwapOption::empty(),
+            unrepairable_damage_digest: 0.into(),
             id,
             storage,
         });
 
-        partition.waiters.reached(high_watermark);
+        partition.high_watermark_waiters.reached(high_watermark);
         partition.storage.partitions.fetch_add(1, Ordering::Relaxed);
         // Only beginning an epoch in an open log can fail.
         let _ = partition.update(image);
         partition
     }
 
-    /// Applies a change of the metadata: the role, the leader, the epochs, the replicas and the in-sync
-    /// set. Ends the waits of an earlier leader epoch. Waits until the log has been truncated, if that is
-    /// under way, so it must not run on a thread that serves connections.
+    /// Applies a change of the metadata: the role, the leader, the epochs, the replicas and the ISR. Wakes the tasks that wait for records of an earlier leader epoch. Blocks while the log is being truncated, so it must not run on a thread that serves connections.
+    #[deprecated = "RN:pub:660464:update:apply_metadata"]
     pub fn update(self: &Arc<Partition>, image: &PartitionImage) -> Result<(), LogError> {
         if self.is_retired() {
             return Ok(());
         }
 
-        let _opened = self.set_remote(image);
-        let _fitting = self.needs_fit_to_mirror(image).then(|| self.log());
-        let _uncut = self.cutting.lock();
-        let leaderless = self.fit_to_mirror(image).or_else(|| self.check_remote(image));
+        // A new leader may have to align its log with tiered storage or with its mirror's source first. The lock order demands that the log is opened before the truncation lock is taken.
+        let _log_for_remote_check = self.update_remote_log(image);
+        let _log_for_mirror = self.needs_mirror_alignment(image).then(|| self.log());
+        let _no_truncation = self.truncation_lock.lock();
+        // If the alignment fails, this replica continues as if the partition had no leader.
+        let leaderless =
+            self.align_with_mirror(image).or_else(|| self.align_with_remote_log(image));
         let image = leaderless.as_ref().unwrap_or(image);
         self.replica_count.store(image.replicas.len(), Ordering::Relaxed);
-        self.protect(image);
+        self.apply_safety_metadata(image);
 
-        let (has_new_epoch, begun) = {
-            let mut leading = self.leading.write();
+        let (has_new_epoch, begin_result) = {
+            let mut leader_info = self.leader_info.write();
             // With an outdated end, a leader would admit a follower that lacks committed records.
             let was_open = self.log.load().is_some()
-                || self.last_epoch.load(Ordering::Acquire) > UNKNOWN_EPOCH;
-            let ends = self.ends().filter(|_| was_open);
+                || self.closed_last_epoch.load(Ordering::Acquire) > UNKNOWN_EPOCH;
+            let ends = self.log_ends().filter(|_| was_open);
             let mut state = self.state.lock();
-            let before = state.replica.epoch();
-            let moved = state.replica.assign(image, ends);
+            let previous_epoch = state.replica.epoch();
+            let new_high_watermark = state.replica.assign(image, ends);
             let epoch = state.replica.epoch();
-            assert!(epoch >= before, "the leader epoch of {:?} would fall", self.id);
+            assert!(epoch >= previous_epoch, "the leader epoch of {:?} would fall", self.id);
 
             self.leader_epoch.store(epoch.0, Ordering::Release);
-            *leading = LeaderInfo::of(&state.replica, image);
+            *leader_info = LeaderInfo::from_replica(&state.replica, image);
 
-            let woken = self.publish(&mut state, moved);
-            self.review(&mut state);
+            let wakeups = self.publish_high_watermark(&mut state, new_high_watermark);
+            self.schedule_isr_checks(&mut state);
             drop(state);
-            woken.wake();
-            let begun = leading.map_or(Ok(()), |leading| self.begin_epoch(leading.epoch));
-            (epoch > before, begun)
+            wakeups.wake();
+            let begin_result =
+                leader_info.map_or(Ok(()), |leader_info| self.begin_epoch(leader_info.epoch));
+            (epoch > previous_epoch, begin_result)
         };
 
-        self.readmit_followers(has_new_epoch);
+        self.requeue_followers(if has_new_epoch { EpochChange::New } else { EpochChange::Same });
         if has_new_epoch {
-            self.waiters.wake_all();
-            self.own_waiters.wake_all();
+            self.high_watermark_waiters.wake_all();
+            self.leader_ack_waiters.wake_all();
         }
 
-        self.follow_leader();
-        begun
+        self.update_fetcher();
+        begin_result
     }
 
     /// Begins an epoch in the log, if it is open. If not, that happens when it is opened.
@@ -399,6 +404,7 @@ impl Partition {
     }
 
     /// Requests a sync of everything that is not durable yet. Does not wait for it.
+    #[deprecated = "RN:pub:1115428:flush:request_sync"]
     pub fn flush(&self) {
         if let Some(log) = self.open_log()
             && log.log_end() > log.durable_end()
@@ -419,15 +425,17 @@ impl Partition {
     /// all if there are fewer.
     pub fn set_min_in_sync(&self, count: usize) {
         self.min_in_sync.store(count, Ordering::Relaxed);
-        self.change(|replica| replica.set_min_in_sync(count));
+        self.apply_event(|replica| replica.set_min_in_sync(count));
     }
 
     /// Sets whether this replica may discard committed records that its leader does not have (`unclean.leader.election.enable`).
     /// If not, it keeps them and stops following.
+    #[deprecated = "RN:pub:9600243:set_unclean_allowed:set_unclean_election_allowed"]
     pub fn set_unclean_allowed(self: &Arc<Partition>, is_allowed: bool) {
-        let before = self.may_lose_committed.swap(is_allowed, Ordering::AcqRel);
-        if is_allowed && !before {
-            self.follow_leader();
+        let was_allowed = self.allows_unclean_election.swap(is_allowed, Ordering::AcqRel);
+        // A follower that has stopped in order to keep its committed records can now go on.
+        if is_allowed && !was_allowed {
+            self.update_fetcher();
         }
     }
 
@@ -439,11 +447,12 @@ impl Partition {
 
     /// The failure that fenced the log directory, if any.
     #[must_use]
+    #[deprecated = "RN:pub:7381676:fenced:log_dir_failure"]
     pub fn fenced(&self) -> Option<&LogError> {
         self.storage.dir.fenced()
     }
 
-    /// Topic and number.
+    /// The topic and the partition index.
     #[must_use]
     pub fn id(&self) -> &PartitionId {
         &self.id
@@ -452,7 +461,7 @@ impl Partition {
     /// Whether this node leads the partition.
     #[must_use]
     pub fn is_leader(&self) -> bool {
-        self.leading.read().is_some()
+        self.leader_info.read().is_some()
     }
 
     /// The leader, as far as this node knows.
@@ -467,12 +476,12 @@ impl Partition {
         LeaderEpoch(self.leader_epoch.load(Ordering::Acquire))
     }
 
-    /// The first offset on this node's disk. Readers go by [`Partition::log_start`].
+    /// The first offset on this node's disk. Consumers go by [`Partition::log_start`].
     #[must_use]
     pub fn local_start(&self) -> Offset {
         match &*self.log.load() {
             Some(log) => log.log_start(),
-            None => Offset(self.log_start.load(Ordering::Acquire)),
+            None => Offset(self.closed_log_start.load(Ordering::Acquire)),
         }
     }
 
@@ -482,22 +491,23 @@ impl Partition {
         Offset(self.high_watermark.load(Ordering::Acquire))
     }
 
-    /// Whether this node leads, and its high watermark is not behind what an earlier leader has shown to consumers. Until then,
-    /// "the latest offset" cannot be answered. If the log was never opened, call [`Partition::log`] first.
+    /// Whether this node leads, and its high watermark is not behind what an earlier leader has shown to consumers. Until then, ListOffsets cannot return the latest offset. If the log was never opened, call [`Partition::log`] first.
     #[must_use]
+    #[deprecated = "RN:pub:1826742:knows_high_watermark:is_high_watermark_current"]
     pub fn knows_high_watermark(&self) -> bool {
-        match *self.leading.read() {
-            Some(leading) if leading.is_replicated => {
+        match *self.leader_info.read() {
+            Some(leader_info) if leader_info.is_replicated => {
                 self.state.lock().replica.knows_high_watermark()
             }
+            // With one replica, everything that is stored is committed.
             Some(_) => true,
             None => false,
         }
     }
 
-    /// No record below this offset belongs to an open transaction. A closed log does not know its open transactions, so open it first,
-    /// unless it is [at rest](Partition::at_rest).
+    /// The last stable offset: no record below it belongs to an open transaction. A closed log does not know its open transactions, so open it first, unless [`Partition::closed_log_offsets`] returns its offsets.
     #[must_use]
+    #[deprecated = "RN:pub:3691265:last_stable:last_stable_offset"]
     pub fn last_stable(&self) -> Offset {
         let high_watermark = self.high_watermark();
         match &*self.log.load() {
@@ -506,8 +516,9 @@ impl Partition {
         }
     }
 
-    /// No record below this offset belongs to an open transaction of the broker's own.
+    /// The last stable offset if only internal transactions count: those that the broker runs for clients of protocols other than Kafka. It is the high watermark while the log is closed.
     #[must_use]
+    #[deprecated = "RN:pub:9477126:last_stable_of_broker:internal_last_stable_offset"]
     pub fn last_stable_of_broker(&self) -> Offset {
         let high_watermark = self.high_watermark();
         match &*self.log.load() {
@@ -519,84 +530,88 @@ impl Partition {
     /// The tasks that wait for the high watermark.
     #[must_use]
     pub fn waiters(&self) -> &Waiters {
-        &self.waiters
+        &self.high_watermark_waiters
     }
 
-    /// Tells the state machine that this replica holds everything below `end()`. Calls `end` under the lock: a log is not
-    /// truncated while its replica is the leader, so a leader never takes an end that was cut off since.
-    fn hold(&self, end: impl FnOnce() -> Offset) {
-        self.change(|replica| replica.held(end()));
+    /// Tells the state machine that this replica has stored all records below `stored_end()`. Calls `stored_end` under the lock: a log is not truncated while its replica is the leader, so a leader never takes an offset that was truncated since.
+    fn record_stored(&self, stored_end: impl FnOnce() -> Offset) {
+        self.apply_event(|replica| replica.held(stored_end()));
     }
 
     /// Logs that the records below `end` have passed a step, for `--log-level timeline=trace`.
-    fn trace(&self, step: &'static str, end: Offset) {
+    fn trace_timeline(&self, step: &'static str, end: Offset) {
         tracing::trace!(target: "timeline", %step, topic = %self.id.topic, partition = self.id.index, %end);
     }
 
     /// Applies an event to the state machine. If `event` returns a new high watermark, publishes it and wakes the waiting tasks.
-    fn change(&self, event: impl FnOnce(&mut Replica) -> Option<Offset>) {
+    fn apply_event(&self, event: impl FnOnce(&mut Replica) -> Option<Offset>) {
         let mut state = self.state.lock();
-        let moved = event(&mut state.replica);
-        let woken = self.publish(&mut state, moved);
+        let new_high_watermark = event(&mut state.replica);
+        let wakeups = self.publish_high_watermark(&mut state, new_high_watermark);
         drop(state);
-        woken.wake();
+        wakeups.wake();
     }
 
-    /// Publishes the high watermark if it has `moved`. Returns the tasks that waited for it, which the caller wakes after
-    /// releasing the lock.
-    fn publish(&self, state: &mut State, moved: Option<Offset>) -> PendingWakeups {
-        let Some(high_watermark) = moved else { return PendingWakeups::default() };
-        self.trace("committed", high_watermark);
+    /// Makes a new high watermark visible to readers, followers and the task that checkpoints it. Does nothing for `None`. Returns the tasks that waited for it, which the caller wakes after releasing the lock on `state`.
+    fn publish_high_watermark(
+        &self,
+        state: &mut PartitionState,
+        new_high_watermark: Option<Offset>,
+    ) -> PendingWakeups {
+        let Some(high_watermark) = new_high_watermark else { return PendingWakeups::default() };
+        self.trace_timeline("committed", high_watermark);
         self.high_watermark.store(high_watermark.0, Ordering::Release);
 
-        let is_urgent = state.is_read_elsewhere;
-        for follower in &mut state.attached {
-            follower.note_offsets(is_urgent);
+        let timing = state.offset_update_timing;
+        for follower in &mut state.followers {
+            follower.queue_offset_update(timing);
         }
-        self.context.note_committed(self.replica_count() > 1);
-        self.waiters.take_reached(high_watermark)
+        self.context.events.record_commit(self.replica_count());
+        self.high_watermark_waiters.take_up_to(high_watermark)
     }
 
-    /// How far the log reaches, unless it has to be recovered first. A log that this process has not opened may reach further.
-    fn ends(&self) -> Option<Ends> {
+    /// The end offsets of the open or cleanly closed log. `None` if it has to be recovered first. A log that this process has not opened may reach further.
+    fn log_ends(&self) -> Option<Ends> {
         if let Some(log) = self.open_log() {
-            return Some(ends_of(&log));
+            return Some(log_ends_of(&log));
         }
-        let resting = self.storage.dir.resting(self.id.topic_id.0, self.id.index)?;
-        Some(Ends { log_end: resting.log_end, held: resting.log_end })
+        let closed_log = self.storage.dir.resting(self.id.topic_id.0, self.id.index)?;
+        Some(Ends { log_end: closed_log.log_end, held: closed_log.log_end })
     }
 }
 
 /// The end of the log, and the end of what counts as stored under the topic's durability.
-fn ends_of(log: &Log) -> Ends {
+fn log_ends_of(log: &Log) -> Ends {
     let log_end = log.log_end();
-    let held = if log.acknowledges_synced() { log.durable_end() } else { log_end };
-    Ends { log_end, held }
+    let stored_end = if log.acknowledges_synced() { log.durable_end() } else { log_end };
+    Ends { log_end, held: stored_end }
 }
 
 impl DurableListener for Partition {
+    /// Advances the high watermark after a sync, and wakes those who waited for the sync: producers with acks=1, and on a follower the fetcher, which acknowledges the records to the leader.
     fn durable(&self, _end: Offset) {
         let log = self.log.load();
         let Some(log) = &*log else { return };
         let mut state = self.state.lock();
-        let end = log.durable_end();
-        self.trace("durable", end);
+        let durable_end = log.durable_end();
+        self.trace_timeline("durable", durable_end);
 
-        let moved = state.replica.held(end);
-        let woken = self.publish(&mut state, moved);
-        let fetcher = state.fetcher.clone();
+        let new_high_watermark = state.replica.held(durable_end);
+        let wakeups = self.publish_high_watermark(&mut state, new_high_watermark);
+        let fetcher_queue = state.fetcher_queue.clone();
         drop(state);
-        woken.wake();
+        wakeups.wake();
 
         // With one replica, everyone waits for the high watermark.
         if self.replica_count() > 1 {
-            self.own_waiters.wake_all();
+            self.leader_ack_waiters.wake_all();
         }
-        if let Some(fetcher) = fetcher {
-            fetcher.wake();
+        if let Some(fetcher_queue) = fetcher_queue {
+            fetcher_queue.wake();
         }
     }
 
+    /// Logs a failed write or sync, and wakes all waiting tasks so that they see the failure.
     fn failed(&self, error: &LogError) {
         tracing::error!(
             topic = %self.id.topic,
@@ -604,23 +619,25 @@ impl DurableListener for Partition {
             %error,
             "the log is fenced: a write or sync failed"
         );
-        self.waiters.wake_all();
-        self.own_waiters.wake_all();
+        self.high_watermark_waiters.wake_all();
+        self.leader_ack_waiters.wake_all();
         self.wake_fetcher();
     }
 
+    /// Called when the log was closed because it was idle. Caches its offsets, so that requests for them need not reopen it, and drops the reference to it.
     fn rested(&self, log: &Log) {
-        self.change(|replica| replica.opened(ends_of(log)));
-        self.is_start_decided.store(log.is_start_decided(), Ordering::Release);
+        self.apply_event(|replica| replica.opened(log_ends_of(log)));
+        self.is_log_start_explicit.store(log.is_start_decided(), Ordering::Release);
         self.had_ended_transactions.store(log.has_ended_transactions(), Ordering::Release);
-        self.was_stable_to.store(log.last_stable(self.high_watermark()).0, Ordering::Release);
-        self.log_start.store(log.log_start().0, Ordering::Release);
-        self.last_epoch.store(log.last_epoch().0, Ordering::Release);
+        self.closed_last_stable.store(log.last_stable(self.high_watermark()).0, Ordering::Release);
+        self.closed_log_start.store(log.log_start().0, Ordering::Release);
+        self.closed_last_epoch.store(log.last_epoch().0, Ordering::Release);
         if log.first_open_transaction().is_some() {
             // Only the log knows the last stable offset.
-            self.known.store(false, Ordering::Release);
+            self.are_offsets_known.store(false, Ordering::Release);
         }
 
+        // The log may have been reopened meanwhile, and the new one has to stay.
         let current = self.log.load();
         if current.as_deref().is_some_and(|current| std::ptr::eq(current, log)) {
             self.log.compare_and_swap(&*current, None);

@@ -1,13 +1,13 @@
 //! The tasks and connections of replication. They call the partitions, and take their work from the [`Context`].
 //!
-//! - [`sessions`] and [`serving`]: followers that read from leaders on this node.
+//! - [`sessions`] and [`serving`]: followers that fetch from leaders on this node.
 //! - [`fetcher`]: one task for each other node that leads partitions with a replica here.
-//! - [`in_sync`]: wanted changes of in-sync sets, and replicas that fall behind.
+//! - [`in_sync`]: ISR changes to propose, and replicas that fall behind.
 //!
 //! Until a partition has a replica on another node, no timer exists.
 
-mod copies;
 mod fetcher;
+mod followed;
 mod frames;
 mod in_sync;
 mod network;
@@ -26,26 +26,26 @@ use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
 use self::fetcher::Fetcher;
-use self::in_sync::{Changes, WatchedPartitions};
+use self::in_sync::{IsrChanges, WatchedPartitions};
 use self::network::Network;
-use self::sessions::Sessions;
-use crate::partition::context::{Context, Nodes, Peer};
+use self::sessions::FetchSessions;
+use crate::partition::context::{ClusterNodes, Context, Peer};
 
 pub use self::frames::{OPEN_STREAM, answer_head};
 pub use self::serving::{FollowerStream, Reports};
 
 /// `replica.lag.time.max.ms`, unless it is set.
-const LAG_MAX: Duration = Duration::from_secs(30);
+const DEFAULT_MAX_LAG: Duration = Duration::from_secs(30);
 
-/// The sessions with followers, the tasks that copy from leaders, and the wanted changes of in-sync sets.
+/// The sessions with followers, the tasks that fetch from leaders, and the ISR changes to propose.
 #[derive(Debug)]
 pub struct Replicator {
     /// What the partitions of this node share.
     pub context: Arc<Context>,
     network: Arc<dyn Network>,
-    lag_max_ms: AtomicU64,
-    sessions: Sessions,
-    changes: Changes,
+    max_lag_ms: AtomicU64,
+    sessions: FetchSessions,
+    isr_changes: IsrChanges,
     watched: WatchedPartitions,
     /// `None` after the stop.
     tasks: Mutex<Option<Vec<JoinHandle<()>>>>,
@@ -55,55 +55,60 @@ impl Replicator {
     /// Starts nothing until the cluster has another node.
     #[must_use]
     pub fn new(env: Env, node: NodeId) -> Arc<Replicator> {
-        let network = Arc::new(network::Connections::new(env.clone(), node));
+        let network = Arc::new(network::NodeConnector::new(env.clone(), node));
         Replicator::with_network(env, node, network)
     }
 
+    /// A replicator that connects to leaders through `network`. It has no tasks until the cluster has another node.
     fn with_network(env: Env, node: NodeId, network: Arc<dyn Network>) -> Arc<Replicator> {
         Arc::new(Replicator {
             context: Arc::new(Context::new(env, node)),
             network,
-            lag_max_ms: AtomicU64::new(u64::try_from(LAG_MAX.as_millis()).unwrap_or(u64::MAX)),
-            sessions: Sessions::default(),
-            changes: Changes::default(),
+            max_lag_ms: AtomicU64::new(
+                u64::try_from(DEFAULT_MAX_LAG.as_millis()).unwrap_or(u64::MAX),
+            ),
+            sessions: FetchSessions::default(),
+            isr_changes: IsrChanges::default(),
             watched: WatchedPartitions::default(),
             tasks: Mutex::new(Some(Vec::new())),
         })
     }
 
-    /// Takes over what the metadata says about nodes. To be called within a tokio runtime at every change, after the
-    /// partitions were updated from the same image. `own_epoch` is the broker epoch of this process.
-    pub fn set_nodes(self: &Arc<Self>, own_epoch: i64, peers: BTreeMap<NodeId, Peer>) {
-        let nodes = Arc::new(Nodes { own_epoch, peers });
-        if self.context.nodes.swap(nodes.clone()) == nodes {
+    /// Applies what the metadata says about the other nodes, and starts the background tasks once there are any. Call it within a tokio runtime at every change, after the partitions were updated from the same metadata image.
+    pub fn set_nodes(self: &Arc<Self>, local_broker_epoch: i64, peers: BTreeMap<NodeId, Peer>) {
+        let nodes = Arc::new(ClusterNodes { own_epoch: local_broker_epoch, peers });
+        let previous_nodes = self.context.nodes.swap(nodes.clone());
+        if previous_nodes == nodes {
             return;
         }
         if !nodes.peers.is_empty() && self.tasks.lock().as_ref().is_some_and(Vec::is_empty) {
             self.spawn(self.clone().start_fetchers());
-            self.spawn(self.clone().watch());
+            self.spawn(self.clone().run_lag_checks());
         }
 
-        self.sessions.end_older(|node| self.context.epoch_of(node));
-        // They connect to leaders that came back, or moved.
+        self.sessions.end_older(|node| self.context.broker_epoch_of(node));
+        // Fetchers connect to leaders that came back, or have a new address.
         self.context.wake_fetchers();
-        // Replicas that have caught up may join now that their nodes are alive.
-        self.check_watched();
+        // Replicas that have caught up may join the ISR now that their nodes are alive.
+        self.check_watched_partitions();
     }
 
-    /// Sets `replica.lag.time.max.ms`: a replica that has been behind for longer leaves the in-sync set.
+    /// Sets `replica.lag.time.max.ms`: a replica that has been behind for longer leaves the ISR.
+    #[deprecated = "RN:pub:1162656:set_lag_max:set_max_lag"]
     pub fn set_lag_max(&self, lag: Duration) {
         let ms = u64::try_from(lag.as_millis()).unwrap_or(u64::MAX);
-        self.lag_max_ms.store(ms, Ordering::Relaxed);
+        self.max_lag_ms.store(ms, Ordering::Relaxed);
     }
 
     /// Sets how many bytes a second this node sends to throttled replicas, and how many its own receive.
-    pub fn set_rates(&self, send: u64, receive: u64) {
+    #[deprecated = "RN:pub:4055029:set_rates:set_throttle_rates"]
+    pub fn set_rates(&self, leader_rate: u64, follower_rate: u64) {
         let now = self.context.env.clock.monotonic();
-        self.context.sending.set_rate(send, now);
-        self.context.receiving.set_rate(receive, now);
+        self.context.leader_throttle.set_rate(leader_rate, now);
+        self.context.follower_throttle.set_rate(follower_rate, now);
     }
 
-    /// Ends all tasks and sessions. Partitions copy nothing afterwards.
+    /// Ends all tasks and fetch sessions. Nothing is replicated afterwards.
     pub async fn stop(&self) {
         self.context.close();
         self.sessions.end_all();
@@ -117,6 +122,7 @@ impl Replicator {
         self.watched.clear();
     }
 
+    /// Spawns a task that [`Replicator::stop`] aborts. Does nothing after the stop.
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         if let Some(tasks) = &mut *self.tasks.lock() {
             tasks.push(self.context.env.supervisor.spawn(task));

@@ -1,102 +1,112 @@
-//! Limits how fast replicas that are far behind copy. A node has one [`Throttle`] for what it sends, and one for what it
-//! receives.
+//! Limits how fast replicas that are far behind catch up. A node has one [`Throttle`] for what it sends, and one for what it receives.
 //!
-//! Only the bytes that shrink a replica's distance count. So a move ends however fast producers write, and a replica that
-//! has caught up never waits, which would hold up the high watermark.
+//! Only the bytes that shrink a replica's lag count. So a reassignment ends however fast producers write, and a replica that has caught up never waits, which would hold up the high watermark.
 
 use std::time::Duration;
 
 use metadata::NodeList;
 use parking_lot::Mutex;
 
-/// A throttled replica copies this many pieces a second. Small ones keep the syncs of other partitions from waiting long.
-const PIECES_PER_SECOND: u64 = 200;
-const PIECE_BYTES_MIN: u64 = 16 << 10;
-const PIECE_BYTES_MAX: u64 = 1 << 20;
+/// A throttled replica fetches this many chunks a second. Small ones keep the syncs of other partitions from waiting long.
+const CHUNKS_PER_SECOND: u64 = 200;
+const CHUNK_BYTES_MIN: u64 = 16 << 10;
+const CHUNK_BYTES_MAX: u64 = 1 << 20;
 
-/// The longest wait before the next look, because the rate may change.
-const WAIT_MAX: Duration = Duration::from_millis(100);
+/// The longest delay before the throttle is checked again, because the rate may change.
+const DELAY_MAX: Duration = Duration::from_millis(100);
 
 const MICROS_PER_SECOND: i128 = 1_000_000;
 
 /// Which replicas of a partition are throttled on this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[deprecated = "RN:pub:5257308:Throttled:PartitionThrottle"]
 pub struct Throttled {
     /// The followers that this leader sends to at a limited rate.
+    #[deprecated = "RN:pub:2297247:sent:followers"]
     pub sent: NodeList,
     /// This follower is out of sync. It receives at a limited rate if it began empty.
+    #[deprecated = "RN:pub:2955692:is_behind:is_out_of_sync"]
     pub is_behind: bool,
     /// This follower receives at a limited rate, whether or not it began empty.
+    #[deprecated = "RN:pub:5285972:is_received:is_follower_throttled"]
     pub is_received: bool,
 }
 
-/// A rate, and what was copied ahead of it.
+/// A rate, and the bytes that were replicated ahead of it.
 #[derive(Debug)]
-pub(crate) struct Throttle(Mutex<Account>);
+pub(crate) struct Throttle(Mutex<ThrottleState>);
 
 #[derive(Debug)]
-struct Account {
+struct ThrottleState {
     bytes_per_second: u64,
     /// In millionths of a byte. Below zero it makes up for timers that fire late.
     debt: i128,
-    at: Duration,
+    updated_at: Duration,
 }
 
 impl Default for Throttle {
     fn default() -> Throttle {
-        Throttle(Mutex::new(Account { bytes_per_second: u64::MAX, debt: 0, at: Duration::ZERO }))
+        Throttle(Mutex::new(ThrottleState {
+            bytes_per_second: u64::MAX,
+            debt: 0,
+            updated_at: Duration::ZERO,
+        }))
     }
 }
 
-impl Account {
-    fn piece(&self) -> u64 {
-        (self.bytes_per_second / PIECES_PER_SECOND).clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX)
+impl ThrottleState {
+    fn chunk_bytes(&self) -> u64 {
+        (self.bytes_per_second / CHUNKS_PER_SECOND).clamp(CHUNK_BYTES_MIN, CHUNK_BYTES_MAX)
     }
 
-    /// Pays off the debt for the time up to `now`. It builds up credit for at most one piece.
+    /// Pays off the debt, the bytes that went ahead of the rate, for the time up to `now`. It builds up credit for at most one chunk.
     fn advance(&mut self, now: Duration) {
-        let micros = i128::try_from(now.saturating_sub(self.at).as_micros()).unwrap_or(i128::MAX);
-        let paid = micros.saturating_mul(self.bytes_per_second.into());
-        self.debt =
-            self.debt.saturating_sub(paid).max(-i128::from(self.piece()) * MICROS_PER_SECOND);
-        self.at = self.at.max(now);
+        let elapsed_micros =
+            i128::try_from(now.saturating_sub(self.updated_at).as_micros()).unwrap_or(i128::MAX);
+        let allowance = elapsed_micros.saturating_mul(self.bytes_per_second.into());
+        self.debt = self
+            .debt
+            .saturating_sub(allowance)
+            .max(-i128::from(self.chunk_bytes()) * MICROS_PER_SECOND);
+        self.updated_at = self.updated_at.max(now);
     }
 }
 
 impl Throttle {
     pub fn set_rate(&self, bytes_per_second: u64, now: Duration) {
-        let mut account = self.0.lock();
-        account.advance(now);
-        account.bytes_per_second = bytes_per_second.max(1);
+        let mut state = self.0.lock();
+        state.advance(now);
+        state.bytes_per_second = bytes_per_second.max(1);
     }
 
     /// The bytes that a throttled replica gets at a time.
+    #[deprecated = "RN:pub:5083546:piece:chunk_bytes"]
     pub fn piece(&self) -> u64 {
-        self.0.lock().piece()
+        self.0.lock().chunk_bytes()
     }
 
-    /// How long to wait before the next piece, or before asking again.
+    /// How long to wait before the next chunk, or before checking again.
+    #[deprecated = "RN:pub:2892735:wait:delay"]
     pub fn wait(&self, now: Duration) -> Duration {
-        let mut account = self.0.lock();
-        account.advance(now);
-        let micros = account.debt.max(0) / i128::from(account.bytes_per_second);
-        Duration::from_micros(u64::try_from(micros).unwrap_or(u64::MAX)).min(WAIT_MAX)
+        let mut state = self.0.lock();
+        state.advance(now);
+        let micros = state.debt.max(0) / i128::from(state.bytes_per_second);
+        Duration::from_micros(u64::try_from(micros).unwrap_or(u64::MAX)).min(DELAY_MAX)
     }
 
-    /// Counts `bytes`, of which `paid` were counted in advance.
-    pub fn charge(&self, bytes: u64, paid: u64, now: Duration) {
-        let mut account = self.0.lock();
-        account.advance(now);
-        account.debt += (i128::from(bytes) - i128::from(paid)) * MICROS_PER_SECOND;
+    /// Charges `bytes`, of which `prepaid` were charged in advance.
+    pub fn charge(&self, bytes: u64, prepaid: u64, now: Duration) {
+        let mut state = self.0.lock();
+        state.advance(now);
+        state.debt += (i128::from(bytes) - i128::from(prepaid)) * MICROS_PER_SECOND;
     }
 }
 
-/// How many of the `bytes` of a piece count against the throttle: only the part that shrinks the replica's lag. The piece had
-/// `copied` offsets, and the partition has `grown` by so many since the last one.
-pub(crate) fn cost(bytes: usize, copied: i64, grown: i64) -> u64 {
-    let copied = i128::from(copied.max(1));
-    let gained = copied - i128::from(grown).clamp(0, copied);
-    u64::try_from(bytes as i128 * gained / copied).unwrap_or(0)
+/// How many of the `bytes` of a fetch count against the throttle: only the part that shrinks the replica's lag. The fetch had `fetched_offsets`, and the partition has grown by `new_offsets` since the last one.
+pub(crate) fn throttled_bytes(bytes: usize, fetched_offsets: i64, new_offsets: i64) -> u64 {
+    let fetched_offsets = i128::from(fetched_offsets.max(1));
+    let lag_reduction = fetched_offsets - i128::from(new_offsets).clamp(0, fetched_offsets);
+    u64::try_from(bytes as i128 * lag_reduction / fetched_offsets).unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -122,7 +132,7 @@ mod tests {
         assert!((9_950_000..10_050_000).contains(&sent), "{sent}");
         throttle.set_rate(1, now);
         throttle.charge(1 << 20, 0, now);
-        assert_eq!(throttle.wait(now + Duration::from_secs(60)), WAIT_MAX);
+        assert_eq!(throttle.wait(now + Duration::from_secs(60)), DELAY_MAX);
 
         throttle.set_rate(u64::MAX, now);
         assert_eq!(throttle.wait(now + Duration::from_secs(61)), Duration::ZERO);
@@ -130,6 +140,9 @@ mod tests {
 
     #[test]
     fn what_producers_add_meanwhile_is_free() {
-        assert_eq!([0, 25, 100, 500].map(|grown| cost(1_000, 100, grown)), [1_000, 750, 0, 0]);
+        assert_eq!(
+            [0, 25, 100, 500].map(|grown| throttled_bytes(1_000, 100, grown)),
+            [1_000, 750, 0, 0]
+        );
     }
 }

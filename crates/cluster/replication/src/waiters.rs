@@ -15,15 +15,15 @@ use smallvec::SmallVec;
 
 /// The waiting tasks of one partition.
 #[derive(Debug, Default)]
-pub struct Waiters(Mutex<List>);
+pub struct Waiters(Mutex<WaiterList>);
 
 #[derive(Debug, Default)]
-struct List {
+struct WaiterList {
     /// The high watermark that the tasks were last woken for.
-    reached: Offset,
-    /// The number of the next entry.
-    next: u64,
-    waiting: Entries,
+    high_watermark: Offset,
+    /// The id of the next entry.
+    next_id: u64,
+    entries: Entries,
 }
 
 /// Sorted by key.
@@ -33,11 +33,12 @@ type Entries = SmallVec<[(WaiterKey, Waker); 1]>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WaiterKey {
     offset: Offset,
-    number: u64,
+    id: u64,
 }
 
 /// Deregisters its task when it is dropped.
 #[derive(Debug)]
+#[deprecated = "RN:pub:5475553:Ticket:WaiterGuard"]
 pub struct Ticket<'a> {
     waiters: &'a Waiters,
     key: WaiterKey,
@@ -50,82 +51,84 @@ impl Waiters {
         Some(Ticket { waiters: self, key })
     }
 
-    /// Like [`Waiters::wait`], for a caller that deregisters through [`Waiters::deregister`]. Updates the waker of the
-    /// entry `before` if the list still has it, and adds an entry otherwise.
+    /// Registers `waker` to be woken once the high watermark has reached `offset`. Returns the key for [`Waiters::deregister`], or `None` if it already has. If the list still has the entry `previous_key`, only updates its waker.
     pub fn register(
         &self,
-        before: Option<WaiterKey>,
+        previous_key: Option<WaiterKey>,
         offset: Offset,
         waker: &Waker,
     ) -> Option<WaiterKey> {
         let mut list = self.0.lock();
-        if list.reached >= offset {
+        if list.high_watermark >= offset {
             return None;
         }
 
-        if let Some(key) = before
-            && let Some((_, known)) = list.find(key).ok().and_then(|at| list.waiting.get_mut(at))
+        if let Some(key) = previous_key
+            && let Some((_, registered_waker)) =
+                list.find(key).ok().and_then(|index| list.entries.get_mut(index))
         {
-            known.clone_from(waker);
-            return before;
+            registered_waker.clone_from(waker);
+            return previous_key;
         }
 
-        let key = WaiterKey { offset, number: list.next };
-        list.next += 1;
-        let at = match list.waiting.last() {
-            Some((last, _)) if *last > key => list.find(key).unwrap_or_else(|at| at),
-            Some(_) | None => list.waiting.len(),
+        let key = WaiterKey { offset, id: list.next_id };
+        list.next_id += 1;
+        // The list is sorted by offset, and a new entry usually belongs at its end.
+        let index = match list.entries.last() {
+            Some((last, _)) if *last > key => list.find(key).unwrap_or_else(|index| index),
+            Some(_) | None => list.entries.len(),
         };
-        list.waiting.insert(at, (key, waker.clone()));
+        list.entries.insert(index, (key, waker.clone()));
         Some(key)
     }
 
     /// Removes an entry. Does nothing if its task was woken already.
     pub fn deregister(&self, key: WaiterKey) {
         let mut list = self.0.lock();
-        if let Ok(at) = list.find(key) {
-            list.waiting.remove(at);
+        if let Ok(index) = list.find(key) {
+            list.entries.remove(index);
         }
     }
 
     /// Wakes all tasks that wait for the high watermark to reach `offset` or less.
+    #[deprecated = "RN:pub:5690749:reached:wake_up_to"]
     pub fn reached(&self, offset: Offset) {
-        self.take_reached(offset).wake();
+        self.take_up_to(offset).wake();
     }
 
-    /// Like [`Waiters::reached`], for a caller that holds a lock: it wakes the tasks afterwards.
-    pub(crate) fn take_reached(&self, offset: Offset) -> PendingWakeups {
+    /// Takes the tasks that wait for the high watermark to reach `offset` or less. The caller wakes them after it has released its own lock.
+    pub(crate) fn take_up_to(&self, offset: Offset) -> PendingWakeups {
         let mut list = self.0.lock();
-        if offset <= list.reached {
+        if offset <= list.high_watermark {
             return PendingWakeups::default();
         }
-        list.reached = offset;
-        let count = list.waiting.partition_point(|(key, _)| key.offset <= offset);
+        list.high_watermark = offset;
+        let count = list.entries.partition_point(|(key, _)| key.offset <= offset);
         PendingWakeups(list.take_first(count))
     }
 
-    /// Like [`Waiters::take_reached`], when the high watermark may have gone back because committed records were discarded.
+    /// Like [`Waiters::take_up_to`], when the high watermark may have gone back because committed records were discarded.
     pub(crate) fn reset(&self, offset: Offset) -> PendingWakeups {
         let mut list = self.0.lock();
-        list.reached = list.reached.min(offset);
+        list.high_watermark = list.high_watermark.min(offset);
         drop(list);
-        self.take_reached(offset)
+        self.take_up_to(offset)
     }
 
     /// Wakes all tasks, whatever they wait for: the partition was deleted or its log directory failed.
     pub fn wake_all(&self) {
-        let woken = {
+        let wakeups = {
             let mut list = self.0.lock();
-            let all = list.waiting.len();
-            PendingWakeups(list.take_first(all))
+            let count = list.entries.len();
+            PendingWakeups(list.take_first(count))
         };
-        woken.wake();
+        wakeups.wake();
     }
 
     /// How many tasks wait.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.0.lock().waiting.len()
+        self.0.lock().entries.len()
     }
 
     /// Whether no task waits.
@@ -135,16 +138,16 @@ impl Waiters {
     }
 }
 
-impl List {
+impl WaiterList {
     fn find(&self, key: WaiterKey) -> Result<usize, usize> {
-        self.waiting.binary_search_by_key(&key, |(key, _)| *key)
+        self.entries.binary_search_by_key(&key, |(key, _)| *key)
     }
 
     fn take_first(&mut self, count: usize) -> Entries {
-        if count == self.waiting.len() {
-            return std::mem::take(&mut self.waiting);
+        if count == self.entries.len() {
+            return std::mem::take(&mut self.entries);
         }
-        self.waiting.drain(..count).collect()
+        self.entries.drain(..count).collect()
     }
 }
 

@@ -1,25 +1,24 @@
-//! A follower: what it does with the leader's answers.
+//! A follower: what it does with the leader's fetch responses.
 
-use metadata::{NodeId, Safety};
+use metadata::{NodeId, PartitionImage};
 use records::{LeaderEpoch, Offset};
 
 use super::ends::Ends;
-use super::history::{History, common_end};
-use super::mutant::{Mutant, is_planted};
+use super::history::{History, truncation_offset};
+use super::injected_bugs::{InjectedBug, is_injected_by_test};
 
 /// The state of a follower.
 #[derive(Debug)]
 pub struct Follower {
     leader: NodeId,
-    /// The leader's high watermark, as far as it has told. Taken only from answers that found this log to be a prefix of the
-    /// leader's.
-    told: Offset,
-    /// Everything below this offset is held.
-    held: Offset,
-    /// See [`Safety::last_loss`]. Zero if this replica has been in sync since, and so has nothing left to discard.
-    forced_epoch: LeaderEpoch,
-    /// See [`Safety::settled`]. Zero once this log is known to have missed nothing.
-    settled: Offset,
+    /// The leader's high watermark, as last reported. Taken only from responses that found this log to be a prefix of the leader's.
+    leader_high_watermark: Offset,
+    /// All records below this offset are stored.
+    stored_end: Offset,
+    /// The last leader epoch that may have lost committed records; see [`metadata::Safety::last_loss`]. Zero if this replica has been in sync since, and so has nothing left to discard.
+    last_unclean_epoch: LeaderEpoch,
+    /// Compaction may have removed tombstones and transaction markers below this offset; see [`metadata::Safety::settled`]. Zero once this log is known to have missed none.
+    tombstones_removed_below: Offset,
 }
 
 /// The end of a follower's log, as the follower reports it in a fetch.
@@ -31,56 +30,70 @@ pub struct FetchPosition {
     pub last_epoch: LeaderEpoch,
 }
 
-/// What a leader says about its log in an answer.
+/// What a leader says about its log in a fetch response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:5850594:LeaderState:LeaderLogState"]
 pub struct LeaderState {
     /// Its high watermark.
     pub high_watermark: Offset,
     /// Its first offset.
     pub log_start: Offset,
-    /// See [`LogComparison::Diverges`](super::Standing::Diverges).
+    /// The diverging epoch and its end offset; see [`LogComparison::Diverges`](super::LogComparison::Diverges).
     pub diverging: Option<(LeaderEpoch, Offset)>,
+}
+
+/// What a follower does with committed records that its leader lacks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CommittedRecords {
+    /// It keeps them, and asks for another leader.
+    Keep,
+    /// It quarantines and truncates them.
+    MayDiscard,
 }
 
 /// What a follower has to do with its log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:3512447:Step:FollowerAction"]
 pub enum Step {
-    /// Append the batches of the answer, if it has any.
+    /// Append the batches of the response, if it has any.
     Append,
-    /// Truncate the log to this offset and ask again.
+    /// Truncate the log to this offset and fetch again.
     Truncate(Offset),
-    /// Remove everything, continue at this offset and ask again.
+    /// Remove all records, start the log at this offset and fetch again.
+    #[deprecated = "RN:pub:1445993:Restart:TruncateFully"]
     Restart(Offset),
     /// The leader's log lacks committed records from this offset on. Keep them, stop following, and tell the controller: only an
     /// operator can decide to discard them.
     KeepCommitted(Offset),
-    /// The leader may lack committed records, but an operator has decided to discard them, or
-    /// nothing proves it. Quarantine the records, truncate the log to this offset and ask again.
+    /// The leader may lack committed records, but an operator has decided to discard them, or nothing proves it. Quarantine the records, truncate the log to this offset and fetch again.
+    #[deprecated = "RN:pub:3349399:GiveUp:QuarantineAndTruncate"]
     GiveUp(Offset),
-    /// The answer belongs to another state of the log.
+    /// The response is stale: the log has changed since the fetch.
     Ignore,
 }
 
 impl Follower {
-    /// The state of a replica that begins to follow `leader`. `is_complete` says that it has all committed records.
+    /// The state of the replica on `local_node` when it begins to follow `leader`. `ends` is `None` if the log is not recovered yet.
     pub(super) fn new(
+        local_node: NodeId,
         leader: NodeId,
-        safety: &Safety,
-        is_complete: bool,
+        image: &PartitionImage,
         ends: Option<Ends>,
         high_watermark: Offset,
     ) -> Follower {
-        let held = ends.map_or(high_watermark, |ends| ends.held);
+        let has_all_committed = image.complete().any(|node| node == local_node);
+        let last_unclean_epoch = if has_all_committed {
+            // It has been in sync since any unclean election, so it has nothing left to discard.
+            LeaderEpoch(0)
+        } else {
+            image.safety.forced_epoch().max(image.safety.last_loss())
+        };
         Follower {
             leader,
-            told: high_watermark,
-            held,
-            forced_epoch: if is_complete {
-                LeaderEpoch(0)
-            } else {
-                safety.forced_epoch().max(safety.last_loss())
-            },
-            settled: safety.settled(),
+            leader_high_watermark: high_watermark,
+            stored_end: ends.map_or(high_watermark, |ends| ends.held),
+            last_unclean_epoch,
+            tombstones_removed_below: image.safety.settled(),
         }
     }
 
@@ -90,36 +103,39 @@ impl Follower {
         self.leader
     }
 
-    /// Decides what to do with the leader's answer to the fetch from `asked`.
-    pub(super) fn answered(
+    /// Decides what to do with the leader's response to the fetch from `fetch_position`: append its batches, or truncate a log that diverges from the leader's or is too old to continue.
+    pub(super) fn on_fetch_response(
         &mut self,
         log: &impl History,
-        asked: FetchPosition,
+        fetch_position: FetchPosition,
         leader: &LeaderState,
         high_watermark: Offset,
-        may_lose_committed: bool,
+        committed_records: CommittedRecords,
     ) -> Step {
         // Logs with the same end and the same last epoch are the same. The end alone does not tell: the log
         // may have been truncated and have grown again since.
-        if asked != (FetchPosition { log_end: log.log_end(), last_epoch: log.last_epoch() }) {
+        if fetch_position
+            != (FetchPosition { log_end: log.log_end(), last_epoch: log.last_epoch() })
+        {
             return Step::Ignore;
         }
 
-        // A log that ends below the settled offset may have missed tombstones or transaction markers, which compaction has
-        // removed since. It is an old copy, or it began with another leader.
-        let is_outdated = log.log_start() < log.log_end()
-            && log.log_end() < self.settled
-            && !is_planted(Mutant::UnsettledLogIsKept);
+        // This log may have missed tombstones or transaction markers that compaction has removed since. It is an old copy, or it began with another leader.
+        let may_miss_tombstones = log.log_start() < log.log_end()
+            && log.log_end() < self.tombstones_removed_below
+            && !is_injected_by_test(InjectedBug::LogWithoutTombstonesIsKept);
 
         if let Some((epoch, end)) = leader.diverging {
-            if is_planted(Mutant::NoTruncation) {
+            if is_injected_by_test(InjectedBug::NoTruncation) {
                 return Step::Append;
             }
+            // The leader's log begins where this one ends, so they share no record to compare.
             if leader.log_start == log.log_end() {
                 return Step::Restart(leader.log_start);
             }
 
-            let is_forced = self.forced_epoch > log.last_epoch().max(LeaderEpoch(0));
+            let missed_unclean_election =
+                self.last_unclean_epoch > log.last_epoch().max(LeaderEpoch(0));
             // The leader cannot compare the logs below `end`, and knows only that it lacks our last
             // epoch. See `end_of_unknown_epoch`.
             let is_incomparable = epoch == LeaderEpoch::NONE && log.last_epoch() > epoch;
@@ -127,42 +143,47 @@ impl Follower {
             // It has a later epoch at `end`, which is evidence only if that offset is committed here.
             let lacks_evidence = is_incomparable && end >= high_watermark;
 
-            let to = common_end(log, epoch, end);
-            let is_committed = to < high_watermark && !is_planted(Mutant::CommittedRecordsAreCut);
-            return match to {
+            let truncate_to = truncation_offset(log, epoch, end);
+            let loses_committed = truncate_to < high_watermark
+                && !is_injected_by_test(InjectedBug::CommittedRecordsAreTruncated);
+            let may_discard = committed_records == CommittedRecords::MayDiscard;
+            return if missed_unclean_election || (loses_committed && may_discard) {
                 // The high watermark is always a little behind, so any of the records may have been acknowledged.
-                to if is_forced || (is_committed && may_lose_committed) => Step::GiveUp(to),
-                _ if is_committed && lacks_evidence && is_outdated => {
-                    Step::Restart(leader.log_start)
-                }
-                to if is_committed && lacks_evidence => Step::GiveUp(to),
-                to if is_committed => Step::KeepCommitted(to),
-                to if to < log.log_start() => Step::Restart(to),
-                to => Step::Truncate(to),
+                Step::GiveUp(truncate_to)
+            } else if loses_committed && lacks_evidence && may_miss_tombstones {
+                Step::Restart(leader.log_start)
+            } else if loses_committed && lacks_evidence {
+                Step::GiveUp(truncate_to)
+            } else if loses_committed {
+                Step::KeepCommitted(truncate_to)
+            } else if truncate_to < log.log_start() {
+                Step::Restart(truncate_to)
+            } else {
+                Step::Truncate(truncate_to)
             };
         }
 
-        if leader.log_start > log.log_end() || is_outdated {
+        if leader.log_start > log.log_end() || may_miss_tombstones {
             return Step::Restart(leader.log_start);
         }
 
-        self.settled = Offset::ZERO;
-        self.told = self.told.max(leader.high_watermark);
+        self.tombstones_removed_below = Offset::ZERO;
+        self.leader_high_watermark = self.leader_high_watermark.max(leader.high_watermark);
         Step::Append
     }
 
-    pub(super) fn held(&mut self, end: Offset) {
-        self.held = self.held.max(end);
+    pub(super) fn on_stored(&mut self, stored_end: Offset) {
+        self.stored_end = self.stored_end.max(stored_end);
     }
 
-    /// Notes that the log was truncated and now ends at `end`.
-    pub(super) fn cut(&mut self, end: Offset) {
-        self.held = end;
-        self.told = self.told.min(end);
+    /// Records that the log was truncated and now ends at `log_end`.
+    pub(super) fn on_truncated(&mut self, log_end: Offset) {
+        self.stored_end = log_end;
+        self.leader_high_watermark = self.leader_high_watermark.min(log_end);
     }
 
-    /// What this follower knows to be committed, and holds.
-    pub(super) fn committed(&self) -> Offset {
-        self.told.min(self.held)
+    /// The end of the records that this follower has stored and knows to be committed.
+    pub(super) fn committed_end(&self) -> Offset {
+        self.leader_high_watermark.min(self.stored_end)
     }
 }

@@ -6,9 +6,10 @@
 
 use records::{LeaderEpoch, Offset};
 
-use super::mutant::{Mutant, is_planted};
+use super::injected_bugs::{InjectedBug, is_injected_by_test};
 
-/// What has to be known about a log.
+/// The offsets and leader epochs of a log, which is all that a comparison of two logs needs.
+#[deprecated = "RN:pub:8677033:History:EpochHistory"]
 pub trait History {
     /// The first offset.
     fn log_start(&self) -> Offset;
@@ -37,9 +38,9 @@ impl History for log::Log {
     }
 
     fn last_epoch(&self) -> LeaderEpoch {
-        let end = self.log_end();
-        let last = (end > self.log_start()).then(|| self.epoch_of(end - 1));
-        last.flatten().unwrap_or(LeaderEpoch::NONE)
+        let log_end = self.log_end();
+        let last_epoch = (log_end > self.log_start()).then(|| self.epoch_of(log_end - 1));
+        last_epoch.flatten().unwrap_or(LeaderEpoch::NONE)
     }
 
     fn end_of_epoch(&self, epoch: LeaderEpoch) -> Option<(LeaderEpoch, Offset)> {
@@ -62,23 +63,23 @@ pub enum LogComparison {
     Ahead,
 }
 
-/// Compares a follower's log, which ends at `offset` with a record of `last_epoch`, with the log of the
-/// leader of `own_epoch`. The log already knows that epoch. An empty log has [`LeaderEpoch::NONE`].
+/// Compares a follower's log, which ends at `fetch_offset` with a record of `last_epoch`, with the leader's `log` (KIP-595). That log has already begun `leader_epoch`. An empty follower reports [`LeaderEpoch::NONE`].
+#[deprecated = "RN:pub:592654:stand:compare_logs"]
 pub fn stand(
     log: &impl History,
-    own_epoch: LeaderEpoch,
-    offset: Offset,
+    leader_epoch: LeaderEpoch,
+    fetch_offset: Offset,
     last_epoch: LeaderEpoch,
 ) -> LogComparison {
-    if is_planted(Mutant::NoEpochCheck) && offset <= log.log_end() {
+    if is_injected_by_test(InjectedBug::NoEpochCheck) && fetch_offset <= log.log_end() {
         return LogComparison::Matches;
     }
-    if offset < log.log_start() {
+    if fetch_offset < log.log_start() {
         return LogComparison::BeforeStart;
     }
     if last_epoch == LeaderEpoch::NONE {
         let end = log.log_end();
-        return if offset <= end {
+        return if fetch_offset <= end {
             LogComparison::Matches
         } else {
             LogComparison::Diverges(last_epoch, end)
@@ -86,38 +87,42 @@ pub fn stand(
     }
 
     // Deleting records forgets their epochs, so the leader cannot vouch for the follower's last record.
-    let is_forgotten = log.oldest_epoch().is_some_and(|oldest| last_epoch < oldest);
-    if is_forgotten && log.log_start() > Offset::ZERO && last_epoch < own_epoch {
+    let is_epoch_deleted = log.oldest_epoch().is_some_and(|oldest| last_epoch < oldest);
+    if is_epoch_deleted && log.log_start() > Offset::ZERO && last_epoch < leader_epoch {
         return LogComparison::Diverges(last_epoch, log.log_start());
     }
 
     match log.end_of_epoch(last_epoch) {
-        Some((epoch, end)) if last_epoch < own_epoch && end <= log.log_start() => {
+        // The leader has deleted all records of that epoch, so it cannot vouch for them either.
+        Some((epoch, end)) if last_epoch < leader_epoch && end <= log.log_start() => {
             LogComparison::Diverges(epoch, end)
         }
-        Some((epoch, end)) if epoch == last_epoch && offset <= end => LogComparison::Matches,
-        Some((epoch, end)) if last_epoch < own_epoch => LogComparison::Diverges(epoch, end),
-        // The log of a mirror forgets its own epoch during each append.
-        None if last_epoch < own_epoch => LogComparison::Diverges(log.last_epoch(), log.log_end()),
+        Some((epoch, end)) if epoch == last_epoch && fetch_offset <= end => LogComparison::Matches,
+        Some((epoch, end)) if last_epoch < leader_epoch => LogComparison::Diverges(epoch, end),
+        // The log of a mirror (a copy of another cluster's partition) forgets the leader's epoch during each append.
+        None if last_epoch < leader_epoch => {
+            LogComparison::Diverges(log.last_epoch(), log.log_end())
+        }
         Some(_) | None => LogComparison::Ahead,
     }
 }
 
-/// If the leader has no record of a follower's `last_epoch`: the offset at which its first later
-/// epoch begins, unless that is its log start.
+/// If the leader has no record of a follower's `last_epoch`: the offset at which its first later epoch begins, unless that is its log start.
 ///
-/// A gap right before that offset may have held the follower's records, because a replica that copies
-/// a compacted log never learns of epochs whose batches are all gone. The leader then answers
-/// that the logs diverge at that offset after [`LeaderEpoch::NONE`]: it cannot compare them below it.
+/// A gap right before that offset may have held the follower's records, because a replica that copies a compacted log never learns of epochs whose batches are all gone. The leader then responds with [`LeaderEpoch::NONE`] as the diverging epoch: it cannot compare the logs below that offset.
 pub fn end_of_unknown_epoch(log: &impl History, last_epoch: LeaderEpoch) -> Option<Offset> {
-    let (known, end) = log.end_of_epoch(last_epoch)?;
-    let is_unknown = known < last_epoch || log.oldest_epoch() > Some(last_epoch);
-    (is_unknown && last_epoch != LeaderEpoch::NONE && end > log.log_start()).then_some(end)
+    let (floor_epoch, epoch_end) = log.end_of_epoch(last_epoch)?;
+    let is_unknown = floor_epoch < last_epoch || log.oldest_epoch() > Some(last_epoch);
+    (is_unknown && last_epoch != LeaderEpoch::NONE && epoch_end > log.log_start())
+        .then_some(epoch_end)
 }
 
-/// The offset to which a follower's log has to be truncated if it diverges from the leader's after `epoch`, which ends at `end`
-/// there. If the follower does not know the epoch, it truncates to an older one, and the leader compares again.
-pub(super) fn common_end(log: &impl History, epoch: LeaderEpoch, end: Offset) -> Offset {
-    let own_end = log.end_of_epoch(epoch).map_or(log.log_end(), |(_, own_end)| own_end);
-    own_end.min(end)
+/// The offset to which a follower's log has to be truncated if it diverges from the leader's after `epoch`, which ends at `leader_end` on the leader. If the follower does not know the epoch, it truncates to an older one, and the leader compares again.
+pub(super) fn truncation_offset(
+    log: &impl History,
+    epoch: LeaderEpoch,
+    leader_end: Offset,
+) -> Offset {
+    let local_end = log.end_of_epoch(epoch).map_or(log.log_end(), |(_, local_end)| local_end);
+    local_end.min(leader_end)
 }

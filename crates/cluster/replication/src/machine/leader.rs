@@ -1,8 +1,6 @@
-//! A leader: which replicas are in sync, and what they all hold.
+//! A leader: which replicas are in sync, and what they all have stored.
 //!
-//! A replica counts for the high watermark if the metadata has it in the in-sync set, if the controller
-//! was asked to add it, or if it is about to be ([`FollowerProgress::joining`]). The controller may make a change
-//! at any moment after it was asked, and elect a replica that was only just added.
+//! A replica counts for the high watermark if the metadata has it in the ISR, if it was proposed to the controller, or if it is about to be ([`FollowerProgress::joining_ticks_left`]). The controller may make a change at any moment after the proposal, and elect a replica that was only just added.
 
 use std::time::Duration;
 
@@ -10,28 +8,27 @@ use metadata::{NodeId, PartitionImage};
 use records::Offset;
 
 use super::ends::Ends;
-use super::mutant::{Mutant, is_planted};
+use super::injected_bugs::{InjectedBug, is_injected_by_test};
 
-/// A replica that is about to join counts for this many ticks. It normally takes one more fetch. If it
-/// stops fetching just then, the high watermark must not wait for it for long.
+/// A replica that is about to join the ISR counts for the high watermark during this many lag checks. It normally takes one more fetch. If it stops fetching just then, the high watermark must not wait for it for long.
 const JOINING_TICKS: u8 = 2;
 
-/// The in-sync replicas other than the leader, with the broker epoch in which each of them held all
-/// committed records.
+/// The in-sync replicas other than the leader, with the broker epoch in which each of them had all committed records.
+#[deprecated = "RN:pub:5940136:Members:IsrFollowers"]
 pub type Members = Vec<(NodeId, i64)>;
 
 /// The state of a leader.
 #[derive(Debug)]
 pub struct Leader {
     /// The log end when the epoch began. `None` until the log was opened.
-    start: Option<Offset>,
-    /// Everything below this offset is held here.
-    held: Offset,
+    epoch_start_offset: Option<Offset>,
+    /// The leader has stored all records below this offset.
+    stored_end: Offset,
     /// All other replicas.
     followers: Vec<FollowerProgress>,
-    asked: Option<PendingChange>,
-    /// Replicas outside the in-sync set may lead, so nothing may be committed without them.
-    has_eligible: bool,
+    pending_isr_change: Option<PendingIsrChange>,
+    /// Replicas outside the ISR may lead (KIP-966), so nothing may be committed without them.
+    has_eligible_leader_replicas: bool,
 }
 
 /// Another replica, as its leader sees it.
@@ -39,33 +36,39 @@ pub struct Leader {
 struct FollowerProgress {
     node: NodeId,
     /// The broker epoch of its last fetch.
-    node_epoch: i64,
-    /// It holds everything below this offset. `None` before its first fetch in this epoch.
-    held: Option<Offset>,
-    /// The metadata has it in the in-sync set.
-    in_sync: bool,
-    /// The controller was asked to add it.
-    asked: bool,
+    broker_epoch: i64,
+    /// It has stored all records below this offset. `None` before its first fetch in this leader epoch.
+    stored_end: Option<Offset>,
+    /// The metadata has it in the ISR.
+    is_in_isr: bool,
+    /// The pending proposal to the controller adds it to the ISR.
+    is_proposed_for_isr: bool,
     /// See [`JOINING_TICKS`].
-    joining: u8,
-    /// It left the in-sync set since the last tick. If it was taken for dead, or stops, its last fetches
-    /// must not hold the high watermark.
-    just_left: bool,
-    /// The offset that it has to reach to have caught up, and since when. Set by a tick if it was behind.
-    goal: Option<(Offset, Duration)>,
-    /// It did not reach its goal in time.
-    lagging: bool,
-    start: LogStart,
+    joining_ticks_left: u8,
+    /// It left the ISR since the last lag check. If it was taken for dead, or stops, its last fetches must not hold back the high watermark.
+    just_left_isr: bool,
+    /// Set by a lag check that found it behind.
+    catch_up_target: Option<CatchUpTarget>,
+    /// It did not reach its catch-up target in time.
+    is_lagging: bool,
+    log_start_state: LogStartState,
     /// The leader's log end at its last fetch.
-    offered: Offset,
+    leader_end_at_last_fetch: Offset,
 }
 
-/// A request to the controller.
+/// The offset that a follower has to reach within `replica.lag.time.max.ms`.
+#[derive(Clone, Copy, Debug)]
+struct CatchUpTarget {
+    offset: Offset,
+    since: Duration,
+}
+
+/// An ISR that was proposed to the controller.
 #[derive(Debug)]
-struct PendingChange {
-    members: Members,
-    /// The controller did not answer, and will be asked again.
-    unanswered: bool,
+struct PendingIsrChange {
+    followers: Members,
+    /// The controller did not respond, so the proposal has to be sent again.
+    needs_retry: bool,
 }
 
 /// A fetch of a follower.
@@ -74,272 +77,304 @@ pub struct FollowerFetch {
     /// The follower.
     pub node: NodeId,
     /// Its broker epoch.
+    #[deprecated = "RN:pub:1573707:node_epoch:broker_epoch"]
     pub node_epoch: i64,
-    /// It holds everything below this offset.
+    /// It has stored all records below this offset.
     pub offset: Offset,
-    /// The follower counts as alive, so it may join the in-sync set.
+    /// The follower counts as alive, so it may join the ISR.
     pub is_alive: bool,
     /// Its log begins after the leader's.
+    #[deprecated = "RN:pub:1187936:starts_later:starts_after_leader"]
     pub starts_later: bool,
 }
 
 /// Where a follower's log begins, compared with the leader's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum LogStart {
+enum LogStartState {
     /// Not after the leader's.
-    Whole,
+    Complete,
     /// After the leader's, and nobody has looked at the records in between yet.
-    Later,
+    LaterUnchecked,
     /// After the leader's, but it may join: retention would delete the records in between, or the partition cannot spare it.
-    Accepted,
-    /// After the leader's, and the topic retains the records in between. It stays out of the in-sync set.
-    Late,
+    LaterAccepted,
+    /// After the leader's, and the topic retains the records in between. It stays out of the ISR.
+    MissesRetainedRecords,
 }
 
-impl LogStart {
-    fn may_join(self) -> bool {
-        matches!(self, LogStart::Whole | LogStart::Accepted)
+impl LogStartState {
+    fn allows_joining_isr(self) -> bool {
+        matches!(self, LogStartState::Complete | LogStartState::LaterAccepted)
     }
 }
 
 impl Leader {
-    /// The state of a replica that begins to lead, with the other replicas in `image` as its followers.
+    /// The state of a replica that begins to lead, with the other replicas in `image` as its followers. `ends` is `None` if the log is not recovered yet.
     pub(super) fn new(
-        own_id: NodeId,
+        local_node: NodeId,
         image: &PartitionImage,
         ends: Option<Ends>,
         high_watermark: Offset,
     ) -> Leader {
         let mut leader = Leader {
-            start: ends.map(|ends| ends.log_end),
-            held: ends.map_or(high_watermark, |ends| ends.held),
+            epoch_start_offset: ends.map(|ends| ends.log_end),
+            stored_end: ends.map_or(high_watermark, |ends| ends.held),
             followers: Vec::new(),
-            asked: None,
-            has_eligible: false,
+            pending_isr_change: None,
+            has_eligible_leader_replicas: false,
         };
-        leader.set_members(own_id, image);
+        leader.update_replicas_and_isr(local_node, image);
         leader
     }
 
-    /// Adopts the replicas and the in-sync set from the metadata. That settles any pending request to the controller.
-    pub(super) fn set_members(&mut self, own_id: NodeId, image: &PartitionImage) {
-        self.asked = None;
-        self.has_eligible =
-            !image.safety.eligible.is_empty() && !is_planted(Mutant::EligibleReplicaIsIgnored);
+    /// Adopts the replicas and the ISR from the metadata. That completes any pending proposal to the controller.
+    pub(super) fn update_replicas_and_isr(&mut self, local_node: NodeId, image: &PartitionImage) {
+        self.pending_isr_change = None;
+        self.has_eligible_leader_replicas = !image.safety.eligible.is_empty()
+            && !is_injected_by_test(InjectedBug::EligibleReplicaIsIgnored);
         self.followers.retain(|follower| image.replicas.contains(&follower.node));
-        for node in image.replicas.iter().copied().filter(|node| *node != own_id) {
+        for node in image.replicas.iter().copied().filter(|node| *node != local_node) {
             if !self.followers.iter().any(|follower| follower.node == node) {
                 self.followers.push(FollowerProgress::new(node));
             }
         }
 
         for follower in &mut self.followers {
-            let was_in_sync = follower.in_sync;
-            follower.in_sync = image.isr.contains(&follower.node);
-            follower.just_left |= was_in_sync && !follower.in_sync;
-            follower.asked = false;
+            let was_in_isr = follower.is_in_isr;
+            follower.is_in_isr = image.isr.contains(&follower.node);
+            follower.just_left_isr |= was_in_isr && !follower.is_in_isr;
+            follower.is_proposed_for_isr = false;
         }
     }
 
-    pub(super) fn opened(&mut self, ends: Ends) {
-        self.start.get_or_insert(ends.log_end);
+    pub(super) fn on_log_opened(&mut self, ends: Ends) {
+        self.epoch_start_offset.get_or_insert(ends.log_end);
     }
 
-    pub(super) fn held(&mut self, end: Offset) {
-        self.held = self.held.max(end);
+    pub(super) fn on_stored(&mut self, stored_end: Offset) {
+        self.stored_end = self.stored_end.max(stored_end);
     }
 
-    /// Records how much a follower holds. If it has caught up outside the in-sync set, it begins to count for the high watermark.
-    /// A newer broker epoch resets what is known of it, and an older one is ignored.
-    pub(super) fn fetched(
+    /// Records how much a follower has stored. If it has caught up outside the ISR, it begins to count for the high watermark. A newer broker epoch resets what is known of the follower, and a fetch with an older one is ignored.
+    pub(super) fn on_follower_fetch(
         &mut self,
-        fetched: FollowerFetch,
+        fetch: FollowerFetch,
         log_end: Offset,
         high_watermark: Offset,
     ) {
-        let start = self.start;
-        let Some(follower) =
-            self.followers.iter_mut().find(|follower| follower.node == fetched.node)
+        let epoch_start = self.epoch_start_offset;
+        let Some(follower) = self.followers.iter_mut().find(|follower| follower.node == fetch.node)
         else {
             return;
         };
-        if fetched.node_epoch < follower.node_epoch {
-            // Sent by a process that has ended. What it held may be lost.
+        if fetch.node_epoch < follower.broker_epoch {
+            // Sent by a process that has ended. What it had stored may be lost.
             return;
         }
 
-        if fetched.node_epoch > follower.node_epoch {
+        if fetch.node_epoch > follower.broker_epoch {
             *follower = FollowerProgress {
-                node_epoch: fetched.node_epoch,
-                in_sync: follower.in_sync,
-                asked: follower.asked,
-                held: follower.held.filter(|_| is_planted(Mutant::LostDiskCountsAsInSync)),
+                broker_epoch: fetch.node_epoch,
+                is_in_isr: follower.is_in_isr,
+                is_proposed_for_isr: follower.is_proposed_for_isr,
+                stored_end: follower
+                    .stored_end
+                    .filter(|_| is_injected_by_test(InjectedBug::LostDiskCountsAsInSync)),
                 ..FollowerProgress::new(follower.node)
             };
         }
 
-        follower.held = follower.held.max(Some(fetched.offset));
-        follower.start = if fetched.starts_later {
-            follower.start.max(LogStart::Later)
+        follower.stored_end = follower.stored_end.max(Some(fetch.offset));
+        follower.log_start_state = if fetch.starts_later {
+            follower.log_start_state.max(LogStartState::LaterUnchecked)
         } else {
-            LogStart::Whole
+            LogStartState::Complete
         };
-        if follower.goal.is_some_and(|(goal, _)| fetched.offset >= goal) {
-            follower.goal = None;
-            follower.lagging = false;
+        if follower.catch_up_target.is_some_and(|target| fetch.offset >= target.offset) {
+            follower.catch_up_target = None;
+            follower.is_lagging = false;
         }
 
-        // With a steady load, the high watermark has always moved on when a follower returns. So a
-        // follower that has everything it was offered last time holds the high watermark, and has
-        // reached it with its next fetch.
-        let caught_up = fetched.offset >= follower.offered || fetched.offset >= high_watermark;
-        let may_join = caught_up && start.is_some_and(|start| fetched.offset >= start);
-        let is_expected = fetched.is_alive
-            && !follower.just_left
-            && !follower.lagging
-            && follower.start.may_join();
-        if may_join && !follower.in_sync && is_expected {
-            follower.joining = JOINING_TICKS;
+        // With a steady load, the high watermark has always moved on when a follower returns. So a follower that has reached the leader's log end of its last fetch holds back the high watermark, and reaches it with its next fetch.
+        let caught_up =
+            fetch.offset >= follower.leader_end_at_last_fetch || fetch.offset >= high_watermark;
+        let has_records_to_join =
+            caught_up && epoch_start.is_some_and(|epoch_start| fetch.offset >= epoch_start);
+        let is_healthy = fetch.is_alive
+            && !follower.just_left_isr
+            && !follower.is_lagging
+            && follower.log_start_state.allows_joining_isr();
+        if has_records_to_join && !follower.is_in_isr && is_healthy {
+            follower.joining_ticks_left = JOINING_TICKS;
         }
-        follower.offered = log_end;
+        follower.leader_end_at_last_fetch = log_end;
     }
 
+    /// Sets whether a follower whose log begins after the leader's lacks records that the topic retains, which keeps it out of the ISR.
     pub(super) fn set_starts_late(&mut self, node: NodeId, is_late: bool) {
         for follower in &mut self.followers {
-            if follower.node == node && follower.start != LogStart::Whole {
-                follower.start = if is_late { LogStart::Late } else { LogStart::Accepted };
+            if follower.node == node && follower.log_start_state != LogStartState::Complete {
+                follower.log_start_state = if is_late {
+                    LogStartState::MissesRetainedRecords
+                } else {
+                    LogStartState::LaterAccepted
+                };
             }
         }
     }
 
-    /// The followers that cannot join the in-sync set because their logs begin too late.
+    /// The followers that cannot join the ISR because their logs begin too late.
+    #[deprecated = "RN:pub:1112326:kept_out_by_start:followers_blocked_by_log_start"]
     pub fn kept_out_by_start(&self) -> impl Iterator<Item = NodeId> {
-        self.followers.iter().filter(|it| !it.in_sync && !it.start.may_join()).map(|it| it.node)
+        self.followers
+            .iter()
+            .filter(|follower| {
+                !follower.is_in_isr && !follower.log_start_state.allows_joining_isr()
+            })
+            .map(|follower| follower.node)
     }
 
-    /// Advances the timers of all followers. One that is behind gets the current log end as its goal, and counts as lagging if it
-    /// has not reached that within `lag_max`.
-    pub(super) fn tick(&mut self, now: Duration, lag_max: Duration, log_end: Offset) {
+    /// Advances the timers of all followers. One that is behind gets the current log end as its catch-up target, and counts as lagging if it has not reached that within `max_lag`.
+    pub(super) fn check_follower_lag(&mut self, now: Duration, max_lag: Duration, log_end: Offset) {
         for follower in &mut self.followers {
-            follower.joining = follower.joining.saturating_sub(1);
-            follower.just_left = false;
-            match follower.goal {
-                Some((_, since)) => follower.lagging |= now.saturating_sub(since) > lag_max,
-                None if follower.is_behind(log_end) => follower.goal = Some((log_end, now)),
+            follower.joining_ticks_left = follower.joining_ticks_left.saturating_sub(1);
+            follower.just_left_isr = false;
+            match follower.catch_up_target {
+                Some(target) => follower.is_lagging |= now.saturating_sub(target.since) > max_lag,
+                None if follower.is_behind(log_end) => {
+                    follower.catch_up_target = Some(CatchUpTarget { offset: log_end, since: now });
+                }
                 None => {}
             }
         }
     }
 
-    /// Whether no replica is behind or out of sync, so that time changes nothing.
+    /// Whether all followers are in the ISR and have reached `log_end`, so that no lag check is needed.
     #[must_use]
+    #[deprecated = "RN:pub:8019929:is_settled:are_followers_caught_up"]
     pub fn is_settled(&self, log_end: Offset) -> bool {
         self.followers.iter().all(|follower| {
-            follower.in_sync && !follower.is_behind(log_end) && follower.joining == 0
+            follower.is_in_isr && !follower.is_behind(log_end) && follower.joining_ticks_left == 0
         })
     }
 
-    /// The in-sync set to ask for; see [`Replica::ask`](super::Replica::ask).
-    pub(super) fn ask(
+    /// The followers of the ISR to propose to the controller, which is pending from now on. `None` if the ISR needs no change, or if an earlier proposal still waits for its response. `is_eligible` says whether a node is alive in the given broker epoch.
+    pub(super) fn propose_isr(
         &mut self,
         high_watermark: Offset,
         is_eligible: impl Fn(NodeId, i64) -> bool,
     ) -> Option<Members> {
-        if let Some(asked) = &mut self.asked {
-            // An unanswered request is repeated unchanged, as the controller may have made the change.
-            return std::mem::take(&mut asked.unanswered).then(|| asked.members.clone());
+        if let Some(pending) = &mut self.pending_isr_change {
+            if !pending.needs_retry {
+                return None;
+            }
+            // An unanswered proposal is repeated unchanged, as the controller may have made the change.
+            pending.needs_retry = false;
+            return Some(pending.followers.clone());
         }
 
-        // Each replica is judged once, because a node can die at any moment. If the controller were asked
-        // for the set that it has, it would change nothing, and nothing would end the wait for its decision.
-        let judge = |follower: &FollowerProgress| {
-            follower.belongs(self.start, high_watermark, &is_eligible)
+        // Each replica is judged once, because a node can die at any moment. If the proposal were the current ISR, the controller would change nothing, and nothing would end the wait for its decision.
+        let belongs_in_isr = |follower: &FollowerProgress| {
+            follower.belongs_in_isr(self.epoch_start_offset, high_watermark, &is_eligible)
         };
-        let belongs: Vec<bool> = self.followers.iter().map(judge).collect();
-        if self.followers.iter().map(|follower| follower.in_sync).eq(belongs.iter().copied()) {
+        let desired_membership: Vec<bool> = self.followers.iter().map(belongs_in_isr).collect();
+        let current_membership = self.followers.iter().map(|follower| follower.is_in_isr);
+        if current_membership.eq(desired_membership.iter().copied()) {
             return None;
         }
 
-        let mut members = Members::new();
-        for (follower, belongs) in self.followers.iter_mut().zip(belongs) {
-            if belongs {
-                follower.asked = !follower.in_sync;
-                members.push((follower.node, follower.node_epoch));
+        let mut isr_followers = Members::new();
+        for (follower, is_member) in self.followers.iter_mut().zip(desired_membership) {
+            if is_member {
+                follower.is_proposed_for_isr = !follower.is_in_isr;
+                isr_followers.push((follower.node, follower.broker_epoch));
             }
         }
 
-        self.asked = Some(PendingChange { members: members.clone(), unanswered: false });
-        Some(members)
+        self.pending_isr_change =
+            Some(PendingIsrChange { followers: isr_followers.clone(), needs_retry: false });
+        Some(isr_followers)
     }
 
-    /// Whether [`Leader::ask`] would return a set.
-    pub(super) fn wants_change(
+    /// Whether there is an ISR to propose to the controller: an unanswered proposal has to be sent again, or a follower has to join or leave. `is_eligible` says whether a node is alive in the given broker epoch.
+    pub(super) fn needs_isr_change(
         &self,
         high_watermark: Offset,
         is_eligible: impl Fn(NodeId, i64) -> bool,
     ) -> bool {
-        match &self.asked {
-            Some(asked) => asked.unanswered,
+        match &self.pending_isr_change {
+            Some(pending) => pending.needs_retry,
             None => self.followers.iter().any(|follower| {
-                follower.in_sync != follower.belongs(self.start, high_watermark, &is_eligible)
+                follower.is_in_isr
+                    != follower.belongs_in_isr(
+                        self.epoch_start_offset,
+                        high_watermark,
+                        &is_eligible,
+                    )
             }),
         }
     }
 
-    pub(super) fn unanswered(&mut self) {
-        if let Some(asked) = &mut self.asked {
-            asked.unanswered = true;
+    pub(super) fn on_isr_change_unanswered(&mut self) {
+        if let Some(pending) = &mut self.pending_isr_change {
+            pending.needs_retry = true;
         }
     }
 
-    pub(super) fn refused(&mut self) {
-        self.asked = None;
+    pub(super) fn on_isr_change_rejected(&mut self) {
+        self.pending_isr_change = None;
         for follower in &mut self.followers {
-            follower.asked = false;
+            follower.is_proposed_for_isr = false;
         }
     }
 
-    /// The end of what is committed. `None` if too few replicas are in sync to commit anything.
-    pub(super) fn committed(&self, min_in_sync: usize) -> Option<Offset> {
-        if self.followers.is_empty() || is_planted(Mutant::LeaderCommitsAlone) {
-            return Some(self.held);
+    /// The offset that the high watermark may advance to: the lowest end that the leader and its counted followers have stored. `None` if nothing may be committed, because fewer than `min_in_sync` replicas are in sync, or a replica outside the ISR may be elected (KIP-966).
+    pub(super) fn committed_end(&self, min_in_sync: usize) -> Option<Offset> {
+        if self.followers.is_empty() || is_injected_by_test(InjectedBug::LeaderCommitsAlone) {
+            return Some(self.stored_end);
         }
-        if self.has_eligible || self.in_sync() < min_in_sync.min(self.followers.len() + 1) {
+        let replica_count = self.followers.len() + 1;
+        if self.has_eligible_leader_replicas || self.in_sync() < min_in_sync.min(replica_count) {
             return None;
         }
 
-        let counted = self.followers.iter().filter(|follower| follower.counts());
-        let others = counted.map(|follower| follower.held.unwrap_or(Offset::ZERO)).min();
-        let committed = others.map_or(self.held, |others| others.min(self.held));
-        if is_planted(Mutant::HighWatermarkOneTooHigh) {
-            return Some(committed.next());
+        let counted_followers =
+            self.followers.iter().filter(|follower| follower.counts_for_high_watermark());
+        let followers_end =
+            counted_followers.map(|follower| follower.stored_end.unwrap_or(Offset::ZERO)).min();
+        let committed_end = followers_end
+            .map_or(self.stored_end, |followers_end| followers_end.min(self.stored_end));
+        if is_injected_by_test(InjectedBug::HighWatermarkOneTooHigh) {
+            return Some(committed_end.next());
         }
-        Some(committed)
+        Some(committed_end)
     }
 
-    /// Whether a follower is in sync.
+    /// Whether a follower is in the ISR.
     #[must_use]
+    #[deprecated = "RN:pub:631197:has_in_sync:is_in_isr"]
     pub fn has_in_sync(&self, node: NodeId) -> bool {
-        self.followers.iter().any(|it| it.node == node && it.in_sync)
+        self.followers.iter().any(|follower| follower.node == node && follower.is_in_isr)
     }
 
     /// How many replicas are in sync, with the leader.
     #[must_use]
+    #[deprecated = "RN:pub:9770051:in_sync:isr_size"]
     pub fn in_sync(&self) -> usize {
-        1 + self.followers.iter().filter(|follower| follower.in_sync).count()
+        1 + self.followers.iter().filter(|follower| follower.is_in_isr).count()
     }
 
-    /// Whether the metadata names eligible replicas outside the in-sync set. The leader then commits nothing, whatever this
-    /// node's settings say.
+    /// Whether the metadata names eligible leader replicas (KIP-966) outside the ISR. The leader then commits nothing, whatever this node's settings say.
     #[must_use]
+    #[deprecated = "RN:pub:7078612:is_held_up:has_eligible_leader_replicas"]
     pub fn is_held_up(&self) -> bool {
-        self.has_eligible
+        self.has_eligible_leader_replicas
     }
 
     /// The log end when the epoch began, if it is known.
     #[must_use]
+    #[deprecated = "RN:pub:8285255:start:epoch_start_offset"]
     pub fn start(&self) -> Option<Offset> {
-        self.start
+        self.epoch_start_offset
     }
 
     /// Whether the partition has other replicas.
@@ -354,44 +389,51 @@ impl FollowerProgress {
     fn new(node: NodeId) -> FollowerProgress {
         FollowerProgress {
             node,
-            node_epoch: -1,
-            held: None,
-            in_sync: false,
-            asked: false,
-            joining: 0,
-            just_left: false,
-            goal: None,
-            lagging: false,
-            start: LogStart::Whole,
-            offered: Offset::MAX,
+            broker_epoch: -1,
+            stored_end: None,
+            is_in_isr: false,
+            is_proposed_for_isr: false,
+            joining_ticks_left: 0,
+            just_left_isr: false,
+            catch_up_target: None,
+            is_lagging: false,
+            log_start_state: LogStartState::Complete,
+            // So that only the high watermark decides whether its first fetch has caught up.
+            leader_end_at_last_fetch: Offset::MAX,
         }
     }
 
     /// Whether the high watermark has to wait for this follower.
-    fn counts(&self) -> bool {
-        let asked = self.asked && !is_planted(Mutant::AskedDoesNotCount);
-        self.in_sync || asked || (self.joining > 0 && !is_planted(Mutant::AskedDoesNotCount))
+    fn counts_for_high_watermark(&self) -> bool {
+        let is_proposed =
+            self.is_proposed_for_isr && !is_injected_by_test(InjectedBug::ProposedReplicaIsIgnored);
+        self.is_in_isr
+            || is_proposed
+            || (self.joining_ticks_left > 0
+                && !is_injected_by_test(InjectedBug::ProposedReplicaIsIgnored))
     }
 
     fn is_behind(&self, log_end: Offset) -> bool {
-        self.held.is_none_or(|held| held < log_end)
+        self.stored_end.is_none_or(|stored_end| stored_end < log_end)
     }
 
-    /// Whether it should be in the in-sync set. To join, it needs all committed records: those below the
-    /// high watermark, and those that an earlier leader may have committed.
-    fn belongs(
+    /// Whether this follower should be in the ISR. To join, it needs all committed records: those below the high watermark, and those below `epoch_start`, which an earlier leader may have committed. `is_eligible` says whether a node is alive in the given broker epoch.
+    fn belongs_in_isr(
         &self,
-        start: Option<Offset>,
+        epoch_start: Option<Offset>,
         high_watermark: Offset,
         is_eligible: impl Fn(NodeId, i64) -> bool,
     ) -> bool {
-        if self.lagging || self.start == LogStart::Late {
+        if self.is_lagging || self.log_start_state == LogStartState::MissesRetainedRecords {
             return false;
         }
-        let has_all = self
-            .held
-            .is_some_and(|held| held >= high_watermark && start.is_some_and(|start| held >= start));
-        self.in_sync
-            || (has_all && self.start.may_join() && is_eligible(self.node, self.node_epoch))
+        let has_all_committed = self.stored_end.is_some_and(|stored_end| {
+            stored_end >= high_watermark
+                && epoch_start.is_some_and(|epoch_start| stored_end >= epoch_start)
+        });
+        self.is_in_isr
+            || (has_all_committed
+                && self.log_start_state.allows_joining_isr()
+                && is_eligible(self.node, self.broker_epoch))
     }
 }

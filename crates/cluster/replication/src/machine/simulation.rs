@@ -10,7 +10,7 @@ mod model_log;
 mod world;
 
 use self::world::{Summary, World};
-use super::mutant::{Mutant, PLANTED};
+use super::injected_bugs::{INJECTED, InjectedBug};
 
 /// Schedules in an ordinary test run.
 const SCHEDULES: u64 = 3_000;
@@ -19,11 +19,12 @@ const SCHEDULES: u64 = 3_000;
 const STEPS: u32 = 250;
 
 /// Runs one schedule. Returns a summary of everything that happened, or what went wrong.
-fn run(seed: u64, is_verbose: bool) -> Result<Summary, String> {
-    run_in(World::new(seed, is_verbose, true))
+fn run_schedule(seed: u64, is_verbose: bool) -> Result<Summary, String> {
+    run_world(World::new(seed, is_verbose, true))
 }
 
-fn run_in(mut world: World) -> Result<Summary, String> {
+/// Runs random steps in `world`, then ends all failures and checks that the cluster recovers.
+fn run_world(mut world: World) -> Result<Summary, String> {
     for _ in 0..STEPS {
         world.step()?;
     }
@@ -31,20 +32,21 @@ fn run_in(mut world: World) -> Result<Summary, String> {
     Ok(world.summary())
 }
 
-fn number(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
 #[test]
 fn schedules_keep_every_promise() {
-    if let Some(seed) = number("REPLICATION_SEED") {
-        run(seed, true).unwrap();
+    if let Some(seed) = env_number("REPLICATION_SEED") {
+        run_schedule(seed, true).unwrap();
         return;
     }
 
     let mut total = Summary::default();
-    for seed in 0..number("REPLICATION_SCHEDULES").unwrap_or(SCHEDULES) {
-        let summary = run(seed, false).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+    for seed in 0..env_number("REPLICATION_SCHEDULES").unwrap_or(SCHEDULES) {
+        let summary =
+            run_schedule(seed, false).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
         total.acknowledged += summary.acknowledged;
         total.elections += summary.elections;
         total.truncations += summary.truncations;
@@ -64,46 +66,46 @@ fn schedules_keep_every_promise() {
 
 #[test]
 fn a_follower_that_diverges_at_the_leaders_log_start_does_not_count() {
-    run_in(World::new(444_916, false, false)).unwrap();
+    run_world(World::new(444_916, false, false)).unwrap();
 }
 
 #[test]
 fn a_copy_of_a_refused_request_does_not_change_the_in_sync_set() {
-    run_in(World::new(799_398, false, false)).unwrap();
+    run_world(World::new(799_398, false, false)).unwrap();
 }
 
 #[test]
 fn a_seed_gives_the_same_schedule_again() {
     for seed in 0..20 {
-        assert_eq!(run(seed, false), run(seed, false), "seed {seed}");
+        assert_eq!(run_schedule(seed, false), run_schedule(seed, false), "seed {seed}");
     }
 }
 
-/// Plants a bug, and returns the first seed that finds it.
-fn found_by(mutant: Mutant) -> (u64, String) {
-    PLANTED.set(Some(mutant));
-    let found = (0..20_000).find_map(|seed| Some((seed, run(seed, false).err()?)));
-    PLANTED.set(None);
-    found.unwrap_or_else(|| panic!("no schedule finds {mutant:?}"))
+/// Injects a bug, and returns the first seed that finds it, with the failed check.
+fn first_failing_seed(mutant: InjectedBug) -> (u64, String) {
+    INJECTED.set(Some(mutant));
+    let failure = (0..20_000).find_map(|seed| Some((seed, run_schedule(seed, false).err()?)));
+    INJECTED.set(None);
+    failure.unwrap_or_else(|| panic!("no schedule finds {mutant:?}"))
 }
 
 #[test]
 fn planted_bugs_are_found() {
     for mutant in [
-        Mutant::LeaderCommitsAlone,
-        Mutant::HighWatermarkOneTooHigh,
-        Mutant::WaitSurvivesEpoch,
-        Mutant::NoTruncation,
-        Mutant::NoEpochCheck,
-        Mutant::AskedDoesNotCount,
-        Mutant::LostDiskCountsAsInSync,
-        Mutant::DeposedControllerIsObeyed,
-        Mutant::EligibleReplicaIsIgnored,
-        Mutant::RestartForgetsHighWatermark,
-        Mutant::CommittedRecordsAreCut,
-        Mutant::UnsettledLogIsKept,
+        InjectedBug::LeaderCommitsAlone,
+        InjectedBug::HighWatermarkOneTooHigh,
+        InjectedBug::WaitSurvivesEpoch,
+        InjectedBug::NoTruncation,
+        InjectedBug::NoEpochCheck,
+        InjectedBug::ProposedReplicaIsIgnored,
+        InjectedBug::LostDiskCountsAsInSync,
+        InjectedBug::DeposedControllerIsObeyed,
+        InjectedBug::EligibleReplicaIsIgnored,
+        InjectedBug::RestartForgetsHighWatermark,
+        InjectedBug::CommittedRecordsAreTruncated,
+        InjectedBug::LogWithoutTombstonesIsKept,
     ] {
-        let (seed, error) = found_by(mutant);
+        let (seed, error) = first_failing_seed(mutant);
         println!("{mutant:?}: seed {seed}: {error}");
     }
 }

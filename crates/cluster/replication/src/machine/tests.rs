@@ -7,7 +7,8 @@ use records::{LeaderEpoch, Offset};
 
 use super::ends::Ends;
 use super::{
-    FetchPosition, FollowerFetch, History, LeaderState, LogComparison, Replica, Step, stand,
+    CommittedRecords, FetchPosition, FollowerFetch, History, LeaderState, LogComparison, Replica,
+    Step, stand,
 };
 
 const LAG_MAX: Duration = Duration::from_secs(30);
@@ -228,18 +229,22 @@ fn a_follower_truncates_but_not_what_is_committed() {
         log_start: Offset::ZERO,
         diverging: Some((LeaderEpoch(0), Offset(5))),
     };
-    let answered = |high_watermark, log: &Log, may_lose_committed| {
+    let answered = |high_watermark, log: &Log, committed_records| {
         let mut replica = Replica::new(NodeId(2), Offset(high_watermark));
         replica.assign(&image(1, 2, 0, &[1]), None);
         let asked = FetchPosition { log_end: Offset(9), last_epoch: LeaderEpoch(1) };
-        replica.answered(log, asked, &state, may_lose_committed).0
+        replica.answered(log, asked, &state, committed_records).0
     };
-    assert_eq!(answered(5, &follower, false), Step::Truncate(Offset(5)));
-    assert_eq!(answered(6, &follower, false), Step::KeepCommitted(Offset(5)));
-    assert_eq!(answered(6, &follower, true), Step::GiveUp(Offset(5)));
+    assert_eq!(answered(5, &follower, CommittedRecords::Keep), Step::Truncate(Offset(5)));
+    assert_eq!(answered(6, &follower, CommittedRecords::Keep), Step::KeepCommitted(Offset(5)));
+    assert_eq!(answered(6, &follower, CommittedRecords::MayDiscard), Step::GiveUp(Offset(5)));
 
     follower.end = 10;
-    assert_eq!(answered(5, &follower, false), Step::Ignore, "the log has changed since");
+    assert_eq!(
+        answered(5, &follower, CommittedRecords::Keep),
+        Step::Ignore,
+        "the log has changed since"
+    );
     // Nobody but the leader of epoch 2 writes records of epoch 2.
     assert_eq!(stand(&leader, epoch, Offset(9), epoch), LogComparison::Ahead);
 }
@@ -256,7 +261,7 @@ fn a_follower_deposes_a_leader_that_lacks_its_epoch_only_with_evidence() {
         let asked = FetchPosition { log_end: Offset(9), last_epoch: LeaderEpoch(1) };
         let diverging = Some(diverging);
         let leader = LeaderState { high_watermark: Offset(0), log_start: Offset(0), diverging };
-        replica.answered(&follower, asked, &leader, false).0
+        replica.answered(&follower, asked, &leader, CommittedRecords::Keep).0
     };
 
     let gap_until = |end| (LeaderEpoch::NONE, Offset(end));

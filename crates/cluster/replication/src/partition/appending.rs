@@ -1,6 +1,6 @@
 //! The leader's appends, and whether their records are acknowledged.
 //!
-//! An append holds `leading` for reading, so the role cannot change while it writes.
+//! An append holds `leader_info` for reading, so the role cannot change while it writes.
 
 use std::sync::Arc;
 
@@ -11,130 +11,140 @@ use super::{AppendRefusal, Appended, LeaderInfo, Partition, Unacknowledged, Writ
 use crate::machine;
 
 impl Partition {
-    /// Appends batches as the leader. [`Partition::outcome`] says whether they are acknowledged.
+    /// Appends batches as the leader, if at least `min_isr_size` replicas are in sync. [`Partition::ack_outcome`] says whether they are acknowledged.
     pub fn append(
         self: &Arc<Partition>,
         batches: &[u8],
         origin: Origin,
-        replicas_min: usize,
+        min_isr_size: usize,
     ) -> Result<Appended, AppendRefusal> {
-        self.append_with(replicas_min, |log, epoch| log.append_as_leader(batches, epoch, origin))
+        self.append_with(min_isr_size, |log, epoch| log.append_as_leader(batches, epoch, origin))
     }
 
-    /// Like [`Partition::append`], and removes the stamps that are not true of the client.
+    /// Appends a client's batches as the leader, if at least `min_isr_size` replicas are in sync. Unlike [`Partition::append`], it removes stamps (headers that the broker vouches for) that are not true of that client.
     pub fn append_from_client(
         self: &Arc<Partition>,
         batches: &[u8],
         origin: Origin,
-        intake: Intake<'_>,
-        replicas_min: usize,
+        append_options: Intake<'_>,
+        min_isr_size: usize,
     ) -> Result<Appended, AppendRefusal> {
-        self.append_with(replicas_min, |log, epoch| {
-            log.append_from_client(batches, epoch, origin, intake)
+        self.append_with(min_isr_size, |log, epoch| {
+            log.append_from_client(batches, epoch, origin, append_options)
         })
     }
 
-    /// Appends what `write` writes to the log in the leader's epoch.
+    /// Runs `write` on the log with the current leader epoch, if this node leads with at least `min_isr_size` replicas in sync, and the partition is no read-only mirror.
     pub(super) fn append_with(
         self: &Arc<Partition>,
-        replicas_min: usize,
+        min_isr_size: usize,
         write: impl Fn(&Log, LeaderEpoch) -> Result<AppendInfo, AppendError>,
     ) -> Result<Appended, AppendRefusal> {
-        self.append_by(Writer::Anybody, replicas_min, write)
+        self.append_as(Writer::Anybody, min_isr_size, write)
     }
 
-    /// Appends on behalf of `writer`. Opens the log if it is closed, as often as needed.
-    pub(super) fn append_by(
+    /// Runs `write` on the log as the leader, if `writer` is the one that the partition allows and at least `min_isr_size` replicas are in sync. Opens the log if it is closed, as often as needed.
+    pub(super) fn append_as(
         self: &Arc<Partition>,
         writer: Writer,
-        replicas_min: usize,
+        min_isr_size: usize,
         write: impl Fn(&Log, LeaderEpoch) -> Result<AppendInfo, AppendError>,
     ) -> Result<Appended, AppendRefusal> {
         // Borrows an open log instead of cloning the `Arc`: this is the hot path.
         if let Some(log) = &*self.log.load() {
-            match self.append_to(log, writer, replicas_min, &write) {
+            match self.append_to_open_log(log, writer, min_isr_size, &write) {
                 // Closed because it was idle.
                 Err(AppendRefusal::Log(AppendError::Storage(LogError::Closed))) => {}
-                appended => return appended,
+                result => return result,
             }
         }
 
         // If many logs share few file handles, this log may be closed again before the append.
         loop {
-            Partition::admit(*self.leading.read(), replicas_min)?;
+            Partition::ensure_leader_with_isr(*self.leader_info.read(), min_isr_size)?;
             let log = self.log().map_err(AppendError::Storage)?;
-            match self.append_to(&log, writer, replicas_min, &write) {
+            match self.append_to_open_log(&log, writer, min_isr_size, &write) {
                 Err(AppendRefusal::Log(AppendError::Storage(LogError::Closed))) => {}
-                appended => return appended,
+                result => return result,
             }
         }
     }
 
-    /// Checks that this node leads, with at least `needed` replicas in sync.
-    pub(super) fn admit(
-        leading: Option<LeaderInfo>,
-        needed: usize,
+    /// Checks that this node leads, with at least `min_isr_size` replicas in sync.
+    pub(super) fn ensure_leader_with_isr(
+        leader_info: Option<LeaderInfo>,
+        min_isr_size: usize,
     ) -> Result<LeaderInfo, AppendRefusal> {
-        let leading = leading.ok_or(AppendRefusal::NotLeader)?;
-        let in_sync = leading.in_sync;
-        if in_sync < needed {
-            return Err(AppendRefusal::NotEnoughReplicas { in_sync, needed });
+        let leader_info = leader_info.ok_or(AppendRefusal::NotLeader)?;
+        let isr_size = leader_info.isr_size;
+        if isr_size < min_isr_size {
+            return Err(AppendRefusal::NotEnoughReplicas {
+                in_sync: isr_size,
+                needed: min_isr_size,
+            });
         }
-        if leading.is_held_up && needed > 0 {
-            return Err(AppendRefusal::NotEnoughReplicas { in_sync, needed: in_sync + 1 });
+        // While a replica outside the ISR may be elected (KIP-966), nothing is committed until one more replica is in sync.
+        if leader_info.has_eligible_leader_replicas && min_isr_size > 0 {
+            return Err(AppendRefusal::NotEnoughReplicas {
+                in_sync: isr_size,
+                needed: isr_size + 1,
+            });
         }
-        Ok(leading)
+        Ok(leader_info)
     }
 
-    /// Appends to an open log while the role cannot change. Then requests the sync, and tells the followers.
-    fn append_to(
+    /// Runs `write` on an open log while the role cannot change. Then requests the sync, and notifies the followers.
+    fn append_to_open_log(
         self: &Arc<Partition>,
         log: &Arc<Log>,
         writer: Writer,
-        replicas_min: usize,
+        min_isr_size: usize,
         write: &impl Fn(&Log, LeaderEpoch) -> Result<AppendInfo, AppendError>,
     ) -> Result<Appended, AppendRefusal> {
-        let leading = self.leading.read();
-        if leading.is_some_and(|it| it.writer != writer) {
+        let leader_info = self.leader_info.read();
+        if leader_info.is_some_and(|info| info.allowed_writer != writer) {
             return Err(AppendRefusal::Mirrored);
         }
+        // This error makes producers retry, as they do during a change of leader.
         if self.is_sealed() {
             return Err(AppendRefusal::NotLeader);
         }
 
-        let LeaderInfo { epoch, is_replicated, .. } = Partition::admit(*leading, replicas_min)?;
+        let LeaderInfo { epoch, is_replicated, .. } =
+            Partition::ensure_leader_with_isr(*leader_info, min_isr_size)?;
+        // Keeps the log from being closed as idle.
         log.touch();
         let info = write(log, epoch)?;
-        self.trace("appended", info.log_end);
+        self.trace_timeline("appended", info.log_end);
 
-        // Acknowledges the batches once they are durable, or at once if the topic is relaxed.
+        // The batches count as stored once they are durable, or at once with `durability=relaxed`.
         if log.durable_end() > info.last {
             // Another sync, such as a checkpoint, may have included the batches. It notifies nobody.
-            self.hold(|| log.durable_end());
+            self.record_stored(|| log.durable_end());
         } else if log.acknowledges_synced() {
             self.storage.syncer.appended(log, &info);
         } else {
-            self.hold(|| info.last.next());
+            self.record_stored(|| info.last.next());
         }
 
         if is_replicated {
-            self.offer();
+            self.notify_followers();
         }
         Ok(Appended { acknowledged_at: info.last.next(), info, epoch })
     }
 
-    /// What became of records that were appended in `epoch` and end at `offset`. `None` if that is not
-    /// decided yet.
+    /// Whether records that were appended in `epoch` and end at `end_offset` are committed, or why they will never be acknowledged here. `None` if that is not decided yet.
     #[must_use]
+    #[deprecated = "RN:pub:485012:outcome:ack_outcome"]
     pub fn outcome(
         &self,
-        offset: Offset,
+        end_offset: Offset,
         epoch: LeaderEpoch,
     ) -> Option<Result<(), Unacknowledged>> {
-        // In this order; see `is_committed`.
+        // The high watermark is read first. If the epoch is unchanged afterwards, these very records have reached it.
         let high_watermark = self.high_watermark();
-        let current = self.leader_epoch();
-        match machine::is_committed(offset, epoch, high_watermark, current) {
+        let current_epoch = self.leader_epoch();
+        match machine::is_committed(end_offset, epoch, high_watermark, current_epoch) {
             Some(true) => Some(Ok(())),
             Some(false) => Some(Err(Unacknowledged::NotLeader)),
             None if self.is_retired() => Some(Err(Unacknowledged::Deleted)),

@@ -1,4 +1,4 @@
-//! What the partitions of a node share: facts about the cluster, and the lists on which they leave work for the replicator.
+//! What the partitions of a node share: facts about the cluster, and the queues in which they leave work for the replicator and the broker.
 //!
 //! Nothing here starts a task. The locks are held for a few instructions. They come after those of a partition, and none of
 //! them is held while a partition is called.
@@ -6,15 +6,16 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::ArcSwap;
 use env::Env;
-use metadata::NodeId;
+use metadata::{NodeId, PartitionAtEpoch};
 use parking_lot::Mutex;
 use records::Offset;
 use tokio::sync::Notify;
 
-use super::reports::Reports;
+use super::events::ReplicaEvents;
 use super::{Partition, PartitionId};
 use crate::throttle::Throttle;
 
@@ -27,33 +28,42 @@ pub struct Peer {
     pub epoch: i64,
     /// Whether it is registered and not fenced.
     pub alive: bool,
-    /// Whether it is so slow that it joins only the in-sync sets that need it.
+    /// Whether it is so slow that it joins only the ISRs that need it.
     pub is_demoted: bool,
 }
 
 /// What the metadata says about nodes.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Nodes {
+pub(crate) struct ClusterNodes {
     /// The broker epoch of this node; -1 until it is registered.
+    #[deprecated = "RN:pub:8201567:own_epoch:local_broker_epoch"]
     pub own_epoch: i64,
     pub peers: BTreeMap<NodeId, Peer>,
 }
 
-/// A queue of work for one task, with the signal that wakes it.
-#[derive(Debug)]
-pub(crate) struct Inbox<T = Arc<Partition>> {
-    /// `None` once it is closed.
-    items: Mutex<Option<Vec<T>>>,
-    woken: Notify,
+/// Whether replicas on demoted (slow) brokers may join an ISR.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum DemotedBrokers {
+    Allowed,
+    Excluded,
 }
 
-impl<T> Default for Inbox<T> {
-    fn default() -> Inbox<T> {
-        Inbox { items: Mutex::new(Some(Vec::new())), woken: Notify::new() }
+/// A queue of work for one task, with the signal that wakes it.
+#[derive(Debug)]
+pub(crate) struct WorkQueue<T = Arc<Partition>> {
+    /// `None` once it is closed.
+    items: Mutex<Option<Vec<T>>>,
+    wakeup: Notify,
+}
+
+impl<T> Default for WorkQueue<T> {
+    fn default() -> WorkQueue<T> {
+        WorkQueue { items: Mutex::new(Some(Vec::new())), wakeup: Notify::new() }
     }
 }
 
-impl<T> Inbox<T> {
+impl<T> WorkQueue<T> {
+    #[deprecated = "RN:pub:4456823:add:push"]
     pub fn add(&self, item: T) {
         if let Some(items) = &mut *self.items.lock() {
             items.push(item);
@@ -61,22 +71,25 @@ impl<T> Inbox<T> {
         self.wake();
     }
 
+    #[deprecated = "RN:pub:4804411:take:take_all"]
     pub fn take(&self) -> Vec<T> {
         self.items.lock().as_mut().map(std::mem::take).unwrap_or_default()
     }
 
     pub fn wake(&self) {
-        self.woken.notify_one();
+        self.wakeup.notify_one();
     }
 
+    #[deprecated = "RN:pub:4925959:woken:wait_for_wakeup"]
     pub async fn woken(&self) {
-        self.woken.notified().await;
+        self.wakeup.notified().await;
     }
 
     /// Drops all items, also later ones. A partition and its context would otherwise keep each other alive.
     pub fn close(&self) {
-        let left = self.items.lock().take();
-        drop(left);
+        let items = self.items.lock().take();
+        // Dropped after the lock is released, because that may drop a partition.
+        drop(items);
     }
 
     fn is_closed(&self) -> bool {
@@ -86,71 +99,79 @@ impl<T> Inbox<T> {
 
 /// What the partitions of a node share.
 #[derive(Debug)]
+#[deprecated = "RN:pub:1972963:Context:ReplicationContext"]
 pub struct Context {
     pub(crate) env: Env,
     pub(crate) node: NodeId,
-    pub(crate) nodes: ArcSwap<Nodes>,
-    /// By leader: the partitions that began or ceased to follow it, or whose position has to be named again.
-    following: Mutex<BTreeMap<NodeId, Arc<Inbox>>>,
+    pub(crate) nodes: ArcSwap<ClusterNodes>,
+    /// By leader: the partitions that began or ceased to follow it, or whose position has to be reported again.
+    fetcher_queues: Mutex<BTreeMap<NodeId, Arc<WorkQueue>>>,
     /// The leaders that have no fetcher yet.
-    pub(crate) new_leaders: Inbox<NodeId>,
-    /// The partitions that want another in-sync set.
-    pub(crate) changes: Inbox,
+    pub(crate) new_leaders: WorkQueue<NodeId>,
+    /// The partitions that need another ISR.
+    pub(crate) isr_change_queue: WorkQueue,
     /// The partitions with a replica that may fall behind.
-    pub(crate) to_watch: Inbox,
-    pub(super) reports: Reports,
-    /// Tells that a follower's log start keeps it out of an in-sync set.
+    pub(crate) lag_watch_queue: WorkQueue,
+    pub(super) events: ReplicaEvents,
+    /// See [`ReplicationContext::mark_data_dir_stale`].
+    may_data_dir_be_stale: AtomicBool,
+    /// Notified when a follower's log start keeps it out of an ISR.
+    #[deprecated = "RN:pub:6800351:late_start:follower_starts_late"]
     pub late_start: Notify,
-    /// The damaged offsets that every other replica has said to lack too.
-    pub(super) lost: Mutex<BTreeMap<PartitionId, Vec<Range<Offset>>>>,
+    /// The damaged offset ranges that every other replica has said to lack too.
+    pub(super) lost_ranges: Mutex<BTreeMap<PartitionId, Vec<Range<Offset>>>>,
     /// For what leaders here send, and for what followers here receive.
-    pub(crate) sending: Throttle,
-    pub(crate) receiving: Throttle,
+    pub(crate) leader_throttle: Throttle,
+    pub(crate) follower_throttle: Throttle,
 }
 
 impl Context {
+    /// The context of a node that is not registered as a broker yet, and knows no other nodes.
     pub(crate) fn new(env: Env, node: NodeId) -> Context {
         Context {
             env,
             node,
-            nodes: ArcSwap::from_pointee(Nodes { own_epoch: -1, peers: BTreeMap::new() }),
-            following: Mutex::default(),
-            new_leaders: Inbox::default(),
-            changes: Inbox::default(),
-            to_watch: Inbox::default(),
-            reports: Reports::default(),
+            nodes: ArcSwap::from_pointee(ClusterNodes { own_epoch: -1, peers: BTreeMap::new() }),
+            fetcher_queues: Mutex::default(),
+            new_leaders: WorkQueue::default(),
+            isr_change_queue: WorkQueue::default(),
+            lag_watch_queue: WorkQueue::default(),
+            events: ReplicaEvents::default(),
+            may_data_dir_be_stale: AtomicBool::new(false),
             late_start: Notify::new(),
-            lost: Mutex::default(),
-            sending: Throttle::default(),
-            receiving: Throttle::default(),
+            lost_ranges: Mutex::default(),
+            leader_throttle: Throttle::default(),
+            follower_throttle: Throttle::default(),
         }
     }
 
-    /// The inbox of the fetcher for a leader.
-    pub(crate) fn fetcher(&self, leader: NodeId) -> Arc<Inbox> {
-        let mut following = self.following.lock();
-        let inbox = following.entry(leader).or_insert_with(|| {
+    /// The work queue of the task that fetches from `leader`. The first call for a leader has the replicator start that task.
+    pub(crate) fn fetcher_queue(&self, leader: NodeId) -> Arc<WorkQueue> {
+        let mut queues = self.fetcher_queues.lock();
+        let queue = queues.entry(leader).or_insert_with(|| {
             self.new_leaders.add(leader);
             Arc::default()
         });
+        // Replication has stopped, so no task would ever empty the queue.
         if self.new_leaders.is_closed() {
-            inbox.close();
+            queue.close();
         }
-        inbox.clone()
+        queue.clone()
     }
 
     pub(crate) fn wake_fetchers(&self) {
-        for inbox in self.following.lock().values() {
-            inbox.wake();
+        for queue in self.fetcher_queues.lock().values() {
+            queue.wake();
         }
     }
 
+    /// Closes all work queues, so that they keep no partition alive after replication has stopped.
     pub(crate) fn close(&self) {
         self.new_leaders.close();
-        self.changes.close();
-        self.to_watch.close();
-        for inbox in self.following.lock().values() {
-            inbox.close();
+        self.isr_change_queue.close();
+        self.lag_watch_queue.close();
+        for queue in self.fetcher_queues.lock().values() {
+            queue.close();
         }
     }
 
@@ -159,24 +180,70 @@ impl Context {
         !self.nodes.load().peers.is_empty()
     }
 
-    /// Whether a node may join in-sync sets: its process with this broker epoch is alive, and it is not demoted unless
-    /// `takes_demoted`.
-    pub(super) fn is_eligible(&self, node: NodeId, epoch: i64, takes_demoted: bool) -> bool {
+    /// Whether a node may join ISRs: its process with this broker epoch is alive, and it is not demoted for being slow, unless `demoted` allows that.
+    pub(super) fn is_isr_eligible(
+        &self,
+        node: NodeId,
+        broker_epoch: i64,
+        demoted: DemotedBrokers,
+    ) -> bool {
         let nodes = self.nodes.load();
         nodes.peers.get(&node).is_some_and(|peer| {
-            peer.alive && peer.epoch == epoch && (takes_demoted || !peer.is_demoted)
+            peer.alive
+                && peer.epoch == broker_epoch
+                && (demoted == DemotedBrokers::Allowed || !peer.is_demoted)
         })
     }
 
-    pub(crate) fn own_epoch(&self) -> i64 {
+    pub(crate) fn local_broker_epoch(&self) -> i64 {
         self.nodes.load().own_epoch
     }
 
-    pub(crate) fn epoch_of(&self, node: NodeId) -> Option<i64> {
+    pub(crate) fn broker_epoch_of(&self, node: NodeId) -> Option<i64> {
         self.nodes.load().peers.get(&node).map(|peer| peer.epoch)
     }
 
     pub(crate) fn address_of(&self, node: NodeId) -> Option<String> {
         self.nodes.load().peers.get(&node).map(|peer| peer.address.clone())
+    }
+
+    /// Records that this node's data directory is, or may be, an old copy. Call it before any partition is created.
+    #[deprecated = "RN:pub:7310001:doubt_folder:mark_data_dir_stale"]
+    pub fn doubt_folder(&self) {
+        self.may_data_dir_be_stale.store(true, Ordering::Release);
+    }
+
+    pub(super) fn may_data_dir_be_stale(&self) -> bool {
+        self.may_data_dir_be_stale.load(Ordering::Acquire)
+    }
+
+    /// Waits until the high watermark of any partition has moved since the last call.
+    #[deprecated = "RN:pub:7310002:until_progressed:wait_for_any_commit"]
+    pub async fn until_progressed(&self) {
+        self.events.wait_for_any_commit().await;
+    }
+
+    /// Waits until the high watermark of a replicated partition has moved since the last call. Returns the partitions whose committed records were truncated meanwhile.
+    #[deprecated = "RN:pub:7310003:until_committed:wait_for_replicated_commit"]
+    pub async fn until_committed(&self) -> Vec<PartitionId> {
+        self.events.wait_for_replicated_commit().await
+    }
+
+    /// Waits until followers on this node cannot store records, and takes their partitions. They come again while that lasts.
+    #[deprecated = "RN:pub:7310004:stuck:wait_for_unwritable_followers"]
+    pub async fn stuck(&self) -> Vec<PartitionAtEpoch> {
+        self.events.wait_for_unwritable_followers().await
+    }
+
+    /// Waits until replicas on this node seem to be damaged, and takes them.
+    #[deprecated = "RN:pub:7310005:damaged:wait_for_damaged_replicas"]
+    pub async fn damaged(&self) -> Vec<Arc<Partition>> {
+        self.events.wait_for_damaged_replicas().await
+    }
+
+    /// Waits until replicas on this node ask for another leader, and takes their partitions. Either a follower has committed records that its leader lacks, or a leader cannot use its log.
+    #[deprecated = "RN:pub:7310006:disputes:wait_for_election_requests"]
+    pub async fn disputes(&self) -> Vec<PartitionAtEpoch> {
+        self.events.wait_for_election_requests().await
     }
 }

@@ -27,24 +27,25 @@ impl Partition {
         Timestamp(self.context.env.clock.wall_ms())
     }
 
-    /// The time for a new record. While the clocks disagree, it is the latest, so that the record does not expire early.
+    /// The timestamp for a new record. While the nodes' clocks disagree, it is the latest possible time, so that the record does not expire early.
     #[must_use]
+    #[deprecated = "RN:pub:1271972:stamp:new_record_timestamp"]
     pub fn stamp(&self) -> Timestamp {
         Timestamp(self.context.env.clock.latest_ms())
     }
 
-    /// Appends copies of delayed records, if `epoch` still lasts. After that epoch, another leader may have
-    /// delivered them.
+    /// Delivers delayed records that are due by appending copies of them, if the leader epoch is still `epoch`. After that epoch, another leader may have delivered them.
     pub fn append_delayed(
         self: &Arc<Partition>,
         batch: &[u8],
         epoch: LeaderEpoch,
     ) -> Result<Appended, AppendRefusal> {
-        self.append_with(0, |log, latest| {
-            if latest == epoch {
+        // With a minimum ISR size of 0, the append succeeds however few replicas are in sync.
+        self.append_with(0, |log, current_epoch| {
+            if current_epoch == epoch {
                 log.append_as_leader(batch, epoch, Origin::Delay)
             } else {
-                Err(AppendError::StaleLeaderEpoch { epoch, latest })
+                Err(AppendError::StaleLeaderEpoch { epoch, latest: current_epoch })
             }
         })
     }

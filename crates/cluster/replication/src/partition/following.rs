@@ -1,6 +1,6 @@
-//! The follower's side: reports this replica's position, and does what the leader's answer demands.
+//! The follower's side: reports this replica's fetch position, and applies the leader's responses to the log.
 //!
-//! A position is reported only once everything below it is held. So it is also an acknowledgement.
+//! A position is reported only once all records below it are stored. So it is also an acknowledgement.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,212 +10,217 @@ use log::{AppendError, Log, LogError, Wait};
 use metadata::{NodeId, PartitionAtEpoch};
 use records::{LeaderEpoch, Offset};
 
-use super::opening::Tail;
-use super::{Partition, ends_of};
+use super::opening::LogBounds;
+use super::{Partition, log_ends_of};
 use crate::machine::Role;
 use crate::machine::follower::{FetchPosition, LeaderState, Step};
 use crate::machine::history::History;
 
-/// Soft limit for one partition in an answer, as in Kafka (`replica.fetch.max.bytes`).
+/// Soft limit for one partition in a response, as in Kafka (`replica.fetch.max.bytes`).
 const PARTITION_BYTES_MAX: i32 = 1024 * 1024;
 
-/// A marker in the high watermark field of an answer that makes a follower restart its log. It says that the leader's log start
-/// is not decided, so the follower quarantines its older records.
-pub(super) const KEEP_A_COPY: Offset = Offset(-1);
+/// Takes the place of the high watermark in a response that makes a follower truncate its whole log. It says that the leader's log start was not set explicitly, so the follower first quarantines its older records.
+pub(super) const QUARANTINE_SENTINEL: Offset = Offset(-1);
 
-/// The position from which a replica continues to copy, or why it has none now.
+/// The position from which a replica continues to fetch, or why it has none now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum NextPosition {
+pub(crate) enum NextFetch {
     /// The position to report to the leader.
-    At(ReplicaPosition),
+    Ready(ReplicaPosition),
     /// The replica has to finish a sync first. The fetcher will be woken.
     Syncing,
-    /// Ask again from a thread that may wait for the disk.
-    NeedsDisk,
+    /// Try again from a thread that may wait for the disk.
+    WouldBlock,
     /// The log cannot be opened or written at the moment.
-    Later,
+    RetryLater,
     /// The replica follows another leader, or none.
-    Gone,
+    NotFollowing,
 }
 
-/// The result of applying the leader's answer to a follower's log.
+/// The result of applying the leader's response to a follower's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum CopyOutcome {
-    /// The batches were appended, and end here. [`Partition::sync_copied`] has to follow.
+pub(crate) enum FetchOutcome {
+    /// The batches were appended, and end here. [`Partition::start_sync`] has to follow.
     Appended { end: Offset, last_epoch: LeaderEpoch },
     /// The position has changed and has to be reported.
-    Moved,
+    PositionChanged,
     /// The position is the same.
-    Same,
+    Unchanged,
     /// Try again from a thread that may wait for the disk.
-    NeedsDisk,
-    /// The log cannot be written at the moment, or the answer was damaged.
-    Later,
-    /// Nothing will be copied until the metadata or the settings change.
+    WouldBlock,
+    /// The log cannot be written at the moment, or the response was damaged.
+    RetryLater,
+    /// Nothing will be fetched until the metadata or the settings change.
     Stopped,
 }
 
 impl Partition {
-    /// Hands the partition to the fetcher for its current leader, and tells the previous fetcher to drop it.
-    pub(super) fn follow_leader(self: &Arc<Partition>) {
+    /// Hands the partition to the fetcher for its current leader, if it follows one, and tells the previous fetcher to drop it. A fetcher checks for each partition in its queue whether that still follows its leader.
+    pub(super) fn update_fetcher(self: &Arc<Partition>) {
         let mut state = self.state.lock();
         let leader = match state.replica.role() {
             Role::Follower(follower) if !self.is_retired() => Some(follower.leader()),
             Role::Leader(_) | Role::Follower(_) | Role::None => None,
         };
-        if leader.is_none() && state.fetcher.is_none() {
+        if leader.is_none() && state.fetcher_queue.is_none() {
             return;
         }
 
-        let current = leader.map(|leader| self.context.fetcher(leader));
-        let previous = std::mem::replace(&mut state.fetcher, current.clone());
+        let current_queue = leader.map(|leader| self.context.fetcher_queue(leader));
+        let previous_queue = std::mem::replace(&mut state.fetcher_queue, current_queue.clone());
         drop(state);
 
-        if let Some(previous) = &previous
-            && current.as_ref().is_none_or(|current| !Arc::ptr_eq(current, previous))
+        if let Some(previous_queue) = &previous_queue
+            && current_queue
+                .as_ref()
+                .is_none_or(|current_queue| !Arc::ptr_eq(current_queue, previous_queue))
         {
-            previous.add(self.clone());
+            previous_queue.add(self.clone());
         }
-        if let Some(current) = current {
-            current.add(self.clone());
+        if let Some(current_queue) = current_queue {
+            current_queue.add(self.clone());
         }
     }
 
     pub(super) fn wake_fetcher(&self) {
-        let fetcher = self.state.lock().fetcher.clone();
-        if let Some(fetcher) = fetcher {
-            fetcher.wake();
+        let fetcher_queue = self.state.lock().fetcher_queue.clone();
+        if let Some(fetcher_queue) = fetcher_queue {
+            fetcher_queue.wake();
         }
     }
 
-    /// Begins the commit of the copied batches. All partitions of an answer are copied first, so that they share it.
-    pub(crate) fn sync_copied(&self) {
+    /// Starts the sync of the fetched batches. All partitions of a response are appended first, so that they share it.
+    pub(crate) fn start_sync(&self) {
         self.storage.syncer.wake();
     }
 
-    /// Whether this replica copies `leader`.
+    /// Whether this replica is a follower of `leader`.
     pub(crate) fn follows(&self, leader: NodeId) -> bool {
         let state = self.state.lock();
         !self.is_retired()
-            && matches!(state.replica.role(), Role::Follower(it) if it.leader() == leader)
+            && matches!(state.replica.role(), Role::Follower(follower) if follower.leader() == leader)
     }
 
-    /// The position from which this replica continues to copy `leader`. Requests a sync if some records are not held yet.
-    pub(crate) fn next_position(self: &Arc<Partition>, leader: NodeId, wait: Wait) -> NextPosition {
-        // Read before the log. If the role changes meanwhile, the leader or `copy` refuses this epoch.
+    /// The position from which this replica continues to fetch from `leader`. A position acknowledges all records below it, so this first requests a sync if some are not stored yet. `wait` says whether it may block to open the log.
+    pub(crate) fn next_fetch_position(
+        self: &Arc<Partition>,
+        leader: NodeId,
+        wait: Wait,
+    ) -> NextFetch {
+        // Read before the log. If the role changes meanwhile, the leader or `apply_fetch_response` rejects this epoch.
         let epoch = self.leader_epoch();
         if !self.follows(leader) {
-            return NextPosition::Gone;
+            return NextFetch::NotFollowing;
         }
 
-        let tail = match (self.open_log(), self.tail()) {
+        let bounds = match (self.open_log(), self.closed_log_bounds()) {
             (Some(log), _) => {
-                let ends = ends_of(&log);
+                let ends = log_ends_of(&log);
                 if ends.held < ends.log_end {
                     self.storage.syncer.request(&log);
                     if self.fenced().is_none() {
-                        return NextPosition::Syncing;
+                        return NextFetch::Syncing;
                     }
-                    self.report_stuck();
-                    return NextPosition::Later;
+                    self.report_unwritable();
+                    return NextFetch::RetryLater;
                 }
 
                 // Another sync, such as a checkpoint, may have included the records. It notifies nobody.
-                self.hold(|| ends_of(&log).held);
-                tail_of(&log)
+                self.record_stored(|| log_ends_of(&log).held);
+                bounds_of(&log)
             }
-            (None, Some(tail)) => tail,
-            (None, None) if wait == Wait::Never => return NextPosition::NeedsDisk,
+            (None, Some(bounds)) => bounds,
+            (None, None) if wait == Wait::Never => return NextFetch::WouldBlock,
             (None, None) => match self.log() {
-                Ok(log) => tail_of(&log),
+                Ok(log) => bounds_of(&log),
                 Err(_) => {
-                    self.report_stuck();
-                    return NextPosition::Later;
+                    self.report_unwritable();
+                    return NextFetch::RetryLater;
                 }
             },
         };
 
-        NextPosition::At(ReplicaPosition {
+        NextFetch::Ready(ReplicaPosition {
             topic_id: self.id.topic_id.0,
             partition: self.id.index,
             leader_epoch: epoch,
-            offset: tail.log_end,
-            last_epoch: tail.last_epoch,
-            log_start: tail.log_start,
+            offset: bounds.log_end,
+            last_epoch: bounds.last_epoch,
+            log_start: bounds.log_start,
             bytes_max: PARTITION_BYTES_MAX,
+            // The fetcher numbers the position when it sends it.
             serial: 0,
         })
     }
 
-    /// Does what the leader's answer to `position` demands.
-    pub(crate) fn copy(
+    /// Applies the leader's response to the fetch from `position`: appends its batches, or truncates the log. Reopens a closed log if `wait` allows blocking.
+    pub(crate) fn apply_fetch_response(
         self: &Arc<Partition>,
         position: &ReplicaPosition,
-        answer: &ReplicaRecords,
+        response: &ReplicaRecords,
         wait: Wait,
-    ) -> CopyOutcome {
+    ) -> FetchOutcome {
         loop {
-            match self.try_copy(position, answer, wait) {
+            match self.try_apply_fetch_response(position, response, wait) {
                 // Closed because it was idle, or because too many logs are open.
                 Err(LogError::Closed) if !self.is_retired() && wait == Wait::ForDisk => {
                     if let Err(error) = self.log() {
-                        return self.cannot_copy(&error);
+                        return self.handle_storage_error(&error);
                     }
                 }
-                Err(LogError::Closed) if wait == Wait::Never => return CopyOutcome::NeedsDisk,
-                Err(error) => return self.cannot_copy(&error),
-                Ok(copied) => return copied,
+                Err(LogError::Closed) if wait == Wait::Never => return FetchOutcome::WouldBlock,
+                Err(error) => return self.handle_storage_error(&error),
+                Ok(outcome) => return outcome,
             }
         }
     }
 
-    /// Appends the batches of an answer, or truncates or restarts the log as the state machine demands. Fails with
-    /// [`LogError::Closed`] if the log has to be opened.
-    fn try_copy(
+    /// Appends the batches of the leader's response, or truncates the log as the state machine demands, and follows the leader's log start. Fails with [`LogError::Closed`] if the log has to be opened.
+    fn try_apply_fetch_response(
         self: &Arc<Partition>,
         position: &ReplicaPosition,
-        answer: &ReplicaRecords,
+        response: &ReplicaRecords,
         wait: Wait,
-    ) -> Result<CopyOutcome, LogError> {
-        let has_batches = !answer.batches.is_empty();
-        let (log, tail) = match self.open_log() {
+    ) -> Result<FetchOutcome, LogError> {
+        let has_batches = !response.batches.is_empty();
+        let (log, closed_bounds) = match self.open_log() {
             Some(log) => (Some(log), None),
-            None => (None, self.tail()),
+            None => (None, self.closed_log_bounds()),
         };
         let leader = LeaderState {
-            high_watermark: answer.high_watermark,
-            log_start: answer.log_start,
-            diverging: answer.diverging,
+            high_watermark: response.high_watermark,
+            log_start: response.log_start,
+            diverging: response.diverging,
         };
 
         // The role cannot change until the batches are in the log.
-        let leading = self.leading.read();
+        let role_guard = self.leader_info.read();
         if self.leader_epoch() != position.leader_epoch {
-            return Ok(CopyOutcome::Stopped);
+            return Ok(FetchOutcome::Stopped);
         }
 
-        let step = match (&log, tail) {
-            (Some(log), _) => self.answered(&**log, position, &leader),
-            (None, Some(tail)) if !has_batches && leader.diverging.is_none() => {
-                self.answered(&tail, position, &leader)
+        let action = match (&log, closed_bounds) {
+            (Some(log), _) => self.decide_follower_action(&**log, position, &leader),
+            (None, Some(closed_bounds)) if !has_batches && leader.diverging.is_none() => {
+                self.decide_follower_action(&closed_bounds, position, &leader)
             }
             (None, _) => return Err(LogError::Closed),
         };
 
-        let log_start = answer.log_start.min(self.high_watermark());
-        let needs_disk = match step {
-            Step::Ignore => return Ok(CopyOutcome::Moved),
+        let log_start = response.log_start.min(self.high_watermark());
+        let would_block = match action {
+            Step::Ignore => return Ok(FetchOutcome::PositionChanged),
             // The epochs of damaged records may be unknown, so they are no evidence against the
             // leader. This replica waits for its repair.
-            Step::KeepCommitted(end)
-                if log.as_deref().is_some_and(|log| is_damaged_from(log, end)) =>
+            Step::KeepCommitted(leader_end)
+                if log.as_deref().is_some_and(|log| is_damaged_from(log, leader_end)) =>
             {
-                self.report_stuck();
-                return Ok(CopyOutcome::Later);
+                self.report_unwritable();
+                return Ok(FetchOutcome::RetryLater);
             }
-            Step::KeepCommitted(end) => {
-                self.dispute_leader(position.leader_epoch, end);
-                return Ok(CopyOutcome::Stopped);
+            Step::KeepCommitted(leader_end) => {
+                self.report_leader_lacks_records(position.leader_epoch, leader_end);
+                return Ok(FetchOutcome::Stopped);
             }
             // The first batch may begin before the start of an empty log, which then starts anew.
             Step::Append => {
@@ -227,58 +232,66 @@ impl Partition {
             }
             Step::Truncate(_) | Step::Restart(_) | Step::GiveUp(_) => true,
         };
-        if needs_disk && wait == Wait::Never {
-            return Ok(CopyOutcome::NeedsDisk);
+        if would_block && wait == Wait::Never {
+            return Ok(FetchOutcome::WouldBlock);
         }
 
         let log = match log {
             Some(log) => log,
-            None if needs_disk => return Err(LogError::Closed),
-            None => return Ok(CopyOutcome::Same),
+            None if would_block => return Err(LogError::Closed),
+            None => return Ok(FetchOutcome::Unchanged),
         };
 
-        // Also if this fails, the log start follows the leader's: that is how a full disk gets room.
-        let copied = match step {
+        // The log start follows the leader's even if the append fails: that is how a full disk gets free space.
+        let append_result = match action {
             Step::Append if has_batches => {
-                self.append_copy(&log, &answer.batches, position.leader_epoch)
+                self.append_fetched_batches(&log, &response.batches, position.leader_epoch)
             }
-            _ => Ok(CopyOutcome::Same),
+            _ => Ok(FetchOutcome::Unchanged),
         };
 
-        drop(leading);
-        let is_cut = matches!(step, Step::Truncate(_) | Step::Restart(_) | Step::GiveUp(_));
-        if !is_cut && log_start <= log.log_start() {
-            return copied;
+        drop(role_guard);
+        let is_truncation =
+            matches!(action, Step::Truncate(_) | Step::Restart(_) | Step::GiveUp(_));
+        if !is_truncation && log_start <= log.log_start() {
+            return append_result;
         }
 
-        self.set_aside_before_cut(&log, step, position, answer)?;
+        self.quarantine_before_truncation(&log, action, position, response)?;
 
-        let _cutting = self.cutting.lock();
+        let _truncation_guard = self.truncation_lock.lock();
         if self.leader_epoch() != position.leader_epoch {
-            return Ok(CopyOutcome::Stopped);
+            return Ok(FetchOutcome::Stopped);
         }
 
-        match step {
+        match action {
             // Compaction may have removed earlier records in favour of those that go now.
-            Step::GiveUp(at) if at < log.log_start() || self.may_be_compacted(&log, at) => {
-                log.restart_at(at.min(answer.log_start))?;
+            Step::GiveUp(offset)
+                if offset < log.log_start() || self.may_be_compacted(&log, offset) =>
+            {
+                log.restart_at(offset.min(response.log_start))?;
             }
-            Step::Truncate(to) | Step::GiveUp(to) => {
-                log.truncate_to(to)?;
+            Step::Truncate(truncate_to) | Step::GiveUp(truncate_to) => {
+                log.truncate_to(truncate_to)?;
                 if log.doubts_transactions() {
                     self.report_damage();
                 }
             }
-            Step::Restart(at) if answer.high_watermark == KEEP_A_COPY => log.restart_at(at)?,
-            Step::Restart(at) => log.restart_at(at).and_then(|()| log.advance_log_start(at))?,
+            // The leader's log start is not explicit, so this one must not become explicit either.
+            Step::Restart(offset) if response.high_watermark == QUARANTINE_SENTINEL => {
+                log.restart_at(offset)?;
+            }
+            Step::Restart(offset) => {
+                log.restart_at(offset).and_then(|()| log.advance_log_start(offset))?;
+            }
             Step::Append | Step::KeepCommitted(_) | Step::Ignore => {
                 // What was committed below it is deleted everywhere.
                 log.advance_log_start(log_start)?;
-                return copied;
+                return append_result;
             }
         }
 
-        let what = if log.log_end() < position.offset {
+        let message = if log.log_end() < position.offset {
             "removed records that the leader does not have"
         } else {
             "this replica begins again at the leader's log start"
@@ -286,18 +299,18 @@ impl Partition {
         tracing::info!(
             topic = %self.id.topic, partition = self.id.index, from = %position.offset,
             to = %log.log_end(),
-            "{what}"
+            "{message}"
         );
 
-        self.note_cut(&log)?;
-        if matches!(step, Step::Restart(at) if at == answer.log_start) {
-            log.inherit_producers(&answer.batches)?;
+        self.on_log_truncated(&log)?;
+        if matches!(action, Step::Restart(offset) if offset == response.log_start) {
+            log.inherit_producers(&response.batches)?;
         }
-        Ok(CopyOutcome::Moved)
+        Ok(FetchOutcome::PositionChanged)
     }
 
-    /// Asks for another leader, because the log of the one in `epoch` ends at `leader_end` and lacks committed records.
-    fn dispute_leader(&self, epoch: LeaderEpoch, leader_end: Offset) {
+    /// Asks the controller for another leader, because the log of the one in `epoch` ends at `leader_end` and lacks committed records.
+    fn report_leader_lacks_records(&self, epoch: LeaderEpoch, leader_end: Offset) {
         tracing::error!(
             topic = %self.id.topic, partition = self.id.index, %leader_end,
             high_watermark = %self.high_watermark(),
@@ -305,63 +318,66 @@ impl Partition {
              leader. If the partition gets none, run 'walser topic recover'"
         );
         let topic = self.id.topic_id;
-        self.context.dispute(PartitionAtEpoch {
+        self.context.events.request_election(PartitionAtEpoch {
             topic,
             partition: self.id.index,
             leader_epoch: epoch.0,
         });
     }
 
-    /// Quarantines a copy of the records that `step` will remove, if they may have been committed.
-    fn set_aside_before_cut(
+    /// Quarantines the records that `action` will truncate, if they may have been committed: copies them to a separate directory for the operator.
+    fn quarantine_before_truncation(
         &self,
         log: &Log,
-        step: Step,
+        action: Step,
         position: &ReplicaPosition,
-        answer: &ReplicaRecords,
+        response: &ReplicaRecords,
     ) -> Result<(), LogError> {
-        let was_away = self.compared_epoch.load(Ordering::Acquire) > position.last_epoch.0.max(0);
-        match step {
-            Step::GiveUp(from) => self.set_aside(log, from),
-            // This replica missed the last comparison of logs. The leader may run from an old disk snapshot, which only this
-            // replica's records would have revealed.
-            Step::Truncate(from) if was_away => self.set_aside(log, from),
-            Step::Restart(_) if answer.high_watermark == KEEP_A_COPY => {
-                self.set_aside(log, log.log_start())
+        let missed_log_comparison =
+            self.last_log_comparison_epoch.load(Ordering::Acquire) > position.last_epoch.0.max(0);
+        match action {
+            Step::GiveUp(from) => self.quarantine_from(log, from),
+            // This replica missed the last comparison of logs, which elects a leader after a crash. The leader may run from an old disk snapshot, which only this replica's records would have revealed.
+            Step::Truncate(from) if missed_log_comparison => self.quarantine_from(log, from),
+            // The leader signals that it did not delete these older records on purpose.
+            Step::Restart(_) if response.high_watermark == QUARANTINE_SENTINEL => {
+                self.quarantine_from(log, log.log_start())
             }
             _ => Ok(()),
         }
     }
 
-    /// Clamps the high watermark to a log that was truncated or restarted, and lowers the saved one if it went back.
-    pub(super) fn note_cut(&self, log: &Log) -> Result<(), LogError> {
+    /// Clamps the high watermark to a log that was just truncated. If it went back, committed records are gone: reports that, and lowers the checkpoint on disk too.
+    pub(super) fn on_log_truncated(&self, log: &Log) -> Result<(), LogError> {
         let mut state = self.state.lock();
-        let before = state.replica.high_watermark();
+        let previous_high_watermark = state.replica.high_watermark();
         let high_watermark = state.replica.cut(log.log_start(), log.log_end());
         self.high_watermark.store(high_watermark.0, Ordering::Release);
 
-        let woken = self.waiters.reset(high_watermark);
+        let wakeups = self.high_watermark_waiters.reset(high_watermark);
         drop(state);
-        woken.wake();
-        if high_watermark < before {
-            self.context.note_cut(&self.id);
-            self.lower_saved_high_watermark(high_watermark)?;
+        wakeups.wake();
+        if high_watermark < previous_high_watermark {
+            self.context.events.record_committed_truncation(&self.id);
+            self.lower_high_watermark_checkpoint(high_watermark)?;
         }
         Ok(())
     }
 
-    /// Asks the state machine what to do with the leader's answer, and publishes the high watermark if that moved.
-    fn answered(
+    /// Asks the state machine what to do with the leader's response to the fetch from `position`, and publishes the high watermark if that moved.
+    fn decide_follower_action(
         &self,
         log: &impl History,
         position: &ReplicaPosition,
         leader: &LeaderState,
     ) -> Step {
-        let may_lose = self.may_discard_committed();
+        let committed_records = self.committed_records_policy();
         let mut state = self.state.lock();
-        let asked = FetchPosition { log_end: position.offset, last_epoch: position.last_epoch };
-        let (step, moved) = state.replica.answered(log, asked, leader, may_lose);
-        if let Step::Truncate(to) = step {
+        let fetch_position =
+            FetchPosition { log_end: position.offset, last_epoch: position.last_epoch };
+        let (action, new_high_watermark) =
+            state.replica.answered(log, fetch_position, leader, committed_records);
+        if let Step::Truncate(to) = action {
             assert!(
                 to >= state.replica.high_watermark(),
                 "{:?} would cut committed records at {to}",
@@ -369,27 +385,28 @@ impl Partition {
             );
         }
 
-        let woken = self.publish(&mut state, moved);
+        let wakeups = self.publish_high_watermark(&mut state, new_high_watermark);
         drop(state);
-        woken.wake();
-        step
+        wakeups.wake();
+        action
     }
 
-    /// Appends those of the leader's batches that the log lacks, and queues their sync.
-    fn append_copy(
+    /// Appends those of the leader's batches that the log lacks, and queues their sync. `epoch` is the leader epoch of the fetch.
+    fn append_fetched_batches(
         &self,
         log: &Arc<Log>,
         batches: &[u8],
         epoch: LeaderEpoch,
-    ) -> Result<CopyOutcome, LogError> {
+    ) -> Result<FetchOutcome, LogError> {
         log.touch();
+        // To an empty follower, the leader may send the state of earlier producers as the first batch.
         if log.log_start() == log.log_end() {
             log.inherit_producers(batches)?;
         }
 
-        let batches = missing(batches, log.log_end());
+        let batches = skip_duplicate_batches(batches, log.log_end());
         if batches.is_empty() {
-            return Ok(CopyOutcome::Moved);
+            return Ok(FetchOutcome::PositionChanged);
         }
 
         // A deposed leader may have replaced the end of its file while it sent it. Its own records, followed by
@@ -398,19 +415,20 @@ impl Partition {
             .map_while(Result::ok)
             .any(|batch| batch.header.leader_epoch > epoch);
         if has_later_epoch {
-            return Ok(CopyOutcome::Later);
+            return Ok(FetchOutcome::RetryLater);
         }
 
         match log.append_as_follower(batches) {
             Ok(info) => {
-                self.trace("copied", info.log_end);
+                self.trace_timeline("copied", info.log_end);
                 if log.acknowledges_synced() {
                     self.storage.syncer.enqueue(log, &info);
                 } else {
-                    self.hold(|| log.log_end());
+                    // With `durability=relaxed`, records count as stored without a sync.
+                    self.record_stored(|| log.log_end());
                     self.wake_fetcher();
                 }
-                Ok(CopyOutcome::Appended { end: info.log_end, last_epoch: log.last_epoch() })
+                Ok(FetchOutcome::Appended { end: info.log_end, last_epoch: log.last_epoch() })
             }
             Err(AppendError::Storage(error)) => Err(error),
             Err(error) => {
@@ -418,34 +436,33 @@ impl Partition {
                     topic = %self.id.topic, partition = self.id.index, at = %log.log_end(), %error,
                     "the leader sent batches that cannot be appended"
                 );
-                Ok(CopyOutcome::Later)
+                Ok(FetchOutcome::RetryLater)
             }
         }
     }
 
     /// Reports that this follower cannot store records, and returns whether to try again later or to stop.
-    fn cannot_copy(&self, error: &LogError) -> CopyOutcome {
+    fn handle_storage_error(&self, error: &LogError) -> FetchOutcome {
         // The log reports failures of its disk itself.
         tracing::debug!(
             topic = %self.id.topic, partition = self.id.index, %error, "cannot copy from the leader"
         );
         if self.is_retired() {
-            return CopyOutcome::Stopped;
+            return FetchOutcome::Stopped;
         }
-        self.report_stuck();
-        CopyOutcome::Later
+        self.report_unwritable();
+        FetchOutcome::RetryLater
     }
 }
 
-/// The batches that a log with this end does not have. An answer can be late, and repeat what another one has
-/// brought in the same epoch.
-fn missing(bytes: &[u8], log_end: Offset) -> &[u8] {
-    let known = records::batches(bytes)
+/// The batches in `bytes` that a log with this end does not have yet. A response can be late, and repeat what another one has brought in the same epoch.
+fn skip_duplicate_batches(bytes: &[u8], log_end: Offset) -> &[u8] {
+    let duplicate_len = records::batches(bytes)
         .map_while(Result::ok)
         .take_while(|batch| batch.header.next_offset() <= log_end)
         .map(|batch| batch.bytes.len())
         .sum();
-    bytes.get(known..).unwrap_or_default()
+    bytes.get(duplicate_len..).unwrap_or_default()
 }
 
 /// Whether all records from `offset` on are quarantined.
@@ -453,12 +470,12 @@ fn is_damaged_from(log: &Log, offset: Offset) -> bool {
     log.damages().iter().any(|range| range.first <= offset && range.end >= log.log_end())
 }
 
-pub(super) fn tail_of(log: &Log) -> Tail {
-    Tail { log_start: log.log_start(), log_end: log.log_end(), last_epoch: log.last_epoch() }
+pub(super) fn bounds_of(log: &Log) -> LogBounds {
+    LogBounds { log_start: log.log_start(), log_end: log.log_end(), last_epoch: log.last_epoch() }
 }
 
-/// Enough for an answer without records. An answer that diverges opens the log.
-impl History for Tail {
+/// Enough for a response without records. A response with a diverging epoch opens the log.
+impl History for LogBounds {
     fn log_start(&self) -> Offset {
         self.log_start
     }

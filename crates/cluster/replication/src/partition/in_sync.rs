@@ -1,7 +1,6 @@
-//! The leader's upkeep of the in-sync set: it notices replicas that lag or have caught up, and queues the changes to ask the
-//! controller for.
+//! The leader's upkeep of the ISR: it notices replicas that lag or have caught up, and queues the changes to propose to the controller.
 //!
-//! The state machine decides who belongs to the set. The replicator has the timer, and hands out the changes.
+//! The state machine decides who belongs to the ISR. The replicator has the timer, and hands out the changes.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,94 +8,105 @@ use std::time::Duration;
 
 use metadata::{IsrChange, NodeId, Refusal};
 
-use super::{Partition, State};
+use super::context::DemotedBrokers;
+use super::{Partition, PartitionState};
 use crate::machine::Role;
 
 impl Partition {
-    /// Queues a change of the in-sync set if one is due, and lists the partition for the check of lagging
-    /// replicas. The caller holds the lock.
-    pub(super) fn review(self: &Arc<Partition>, state: &mut State) {
+    /// On a leader with followers, queues an ISR change if one is needed, and has the replicator check the partition for lagging followers. The caller holds the lock on `state`.
+    pub(super) fn schedule_isr_checks(self: &Arc<Partition>, state: &mut PartitionState) {
         let Role::Leader(leader) = state.replica.role() else { return };
         if !leader.is_replicated() {
             return;
         }
-        self.queue_change_if_due(state);
-        if !state.is_watched {
-            state.is_watched = true;
-            self.context.to_watch.add(self.clone());
+        self.queue_isr_change_if_needed(state);
+        if !state.is_lag_watched {
+            state.is_lag_watched = true;
+            self.context.lag_watch_queue.add(self.clone());
         }
     }
 
     /// Whether records wait for the high watermark, although enough replicas are in sync.
-    pub(crate) fn has_waiting_records(&self) -> bool {
-        let needed = self.min_in_sync.load(Ordering::Relaxed).min(self.replica_count());
-        let takes_records = Partition::admit(*self.leading.read(), needed).is_ok();
-        takes_records && self.ends().is_some_and(|ends| ends.log_end > self.high_watermark())
+    pub(crate) fn has_uncommitted_records(&self) -> bool {
+        let min_isr_size = self.min_in_sync.load(Ordering::Relaxed).min(self.replica_count());
+        let can_commit =
+            Partition::ensure_leader_with_isr(*self.leader_info.read(), min_isr_size).is_ok();
+        can_commit && self.log_ends().is_some_and(|ends| ends.log_end > self.high_watermark())
     }
 
-    /// Checks for replicas that fell behind. Returns whether the partition has to be checked again.
-    pub(crate) fn check(self: &Arc<Partition>, now: Duration, lag_max: Duration) -> bool {
+    /// On a leader, marks the followers that have been behind for longer than `max_lag`, and queues an ISR change if one is needed. Returns whether the partition has to be checked again.
+    pub(crate) fn check_follower_lag(
+        self: &Arc<Partition>,
+        now: Duration,
+        max_lag: Duration,
+    ) -> bool {
         // A closed log does not grow.
         let log_end = self.open_log().map(|log| log.log_end());
-        let log_end = log_end.or_else(|| Some(self.tail()?.log_end));
+        let log_end = log_end.or_else(|| Some(self.closed_log_bounds()?.log_end));
         let mut state = self.state.lock();
-        state.is_watched = false;
+        state.is_lag_watched = false;
         if !matches!(state.replica.role(), Role::Leader(_)) || self.is_retired() {
             return false;
         }
 
         let Some(log_end) = log_end else {
-            // The log is being opened or closed. One that was never open is watched once a follower asks
-            // for it.
-            state.is_watched = self.known.load(Ordering::Acquire);
-            return state.is_watched;
+            // The log is being opened or closed. One that was never open is watched once a follower fetches from it.
+            state.is_lag_watched = self.are_offsets_known.load(Ordering::Acquire);
+            return state.is_lag_watched;
         };
 
-        let moved = state.replica.tick(now, lag_max, log_end);
-        let woken = self.publish(&mut state, moved);
-        self.queue_change_if_due(&mut state);
+        let new_high_watermark = state.replica.tick(now, max_lag, log_end);
+        let wakeups = self.publish_high_watermark(&mut state, new_high_watermark);
+        self.queue_isr_change_if_needed(&mut state);
 
         let Role::Leader(leader) = state.replica.role() else { return false };
-        state.is_watched = !leader.is_settled(log_end)
+        state.is_lag_watched = !leader.is_settled(log_end)
             || (leader.is_replicated() && state.replica.high_watermark() < log_end);
-        let is_watched = state.is_watched;
+        let needs_another_check = state.is_lag_watched;
         drop(state);
-        woken.wake();
-        is_watched
+        wakeups.wake();
+        needs_another_check
     }
 
-    /// Returns a test of whether a node, in a broker epoch, may join the in-sync set. A demoted one may only if the partition
-    /// needs it or is moving.
-    pub(super) fn may_join<'a>(&'a self, state: &State) -> impl Fn(NodeId, i64) -> bool + use<'a> {
-        let takes_demoted = self.is_moving() || !state.replica.can_spare_demoted();
-        move |node, epoch| self.context.is_eligible(node, epoch, takes_demoted)
+    /// Returns a predicate for whether a node, in a broker epoch, may join the ISR. A broker that was demoted for being slow may only if the ISR is too small without it, or the partition is being reassigned.
+    pub(super) fn isr_eligibility<'a>(
+        &'a self,
+        state: &PartitionState,
+    ) -> impl Fn(NodeId, i64) -> bool + use<'a> {
+        let demoted = if self.is_moving() || !state.replica.can_spare_demoted() {
+            DemotedBrokers::Allowed
+        } else {
+            DemotedBrokers::Excluded
+        };
+        move |node, broker_epoch| self.context.is_isr_eligible(node, broker_epoch, demoted)
     }
 
-    /// The change of the in-sync set to ask the controller for, if one is due. It counts as pending from now on.
-    pub(crate) fn take_change(&self) -> Option<IsrChange> {
+    /// The ISR change to propose to the controller, if one is needed. It is pending from now on.
+    pub(crate) fn take_isr_change(&self) -> Option<IsrChange> {
         let mut state = self.state.lock();
-        state.is_change_due = false;
-        let may_join = self.may_join(&state);
-        let members = state.replica.ask(may_join)?;
-        let own = (self.context.node, self.context.own_epoch());
+        state.is_isr_change_queued = false;
+        let is_eligible = self.isr_eligibility(&state);
+        let followers = state.replica.ask(is_eligible)?;
+        let leader = (self.context.node, self.context.local_broker_epoch());
         Some(IsrChange {
             topic: self.id.topic_id,
             partition: self.id.index,
             leader_epoch: state.replica.epoch().0,
             partition_epoch: state.replica.partition_epoch(),
-            isr: std::iter::once(own).chain(members).collect(),
+            isr: std::iter::once(leader).chain(followers).collect(),
         })
     }
 
-    /// Notes that the controller refused a change, or did not answer if `refusal` is `None`. Returns whether to ask again.
-    pub(crate) fn note_failed_change(&self, change: &IsrChange, refusal: Option<&Refusal>) -> bool {
+    /// Records that the controller rejected an ISR change, or did not respond if `error` is `None`. Returns whether to check the ISR again after a moment.
+    pub(crate) fn on_isr_change_failed(&self, change: &IsrChange, error: Option<&Refusal>) -> bool {
         let mut state = self.state.lock();
-        let current = (state.replica.epoch().0, state.replica.partition_epoch());
-        if (change.leader_epoch, change.partition_epoch) != current {
+        let current_epochs = (state.replica.epoch().0, state.replica.partition_epoch());
+        // Newer metadata has already replaced the proposal.
+        if (change.leader_epoch, change.partition_epoch) != current_epochs {
             return true;
         }
 
-        let moved = match refusal {
+        let new_high_watermark = match error {
             None => {
                 state.replica.unanswered();
                 None
@@ -113,21 +123,21 @@ impl Partition {
             Some(_) => state.replica.refused(),
         };
 
-        let woken = self.publish(&mut state, moved);
+        let wakeups = self.publish_high_watermark(&mut state, new_high_watermark);
         drop(state);
-        woken.wake();
+        wakeups.wake();
         true
     }
 
-    /// Queues a change of the in-sync set if one is due.
-    pub(crate) fn review_in_sync(self: &Arc<Partition>) {
-        self.queue_change_if_due(&mut self.state.lock());
+    /// Queues an ISR change if one is needed.
+    pub(crate) fn recheck_isr(self: &Arc<Partition>) {
+        self.queue_isr_change_if_needed(&mut self.state.lock());
     }
 
-    fn queue_change_if_due(self: &Arc<Partition>, state: &mut State) {
-        if !state.is_change_due && state.replica.wants_change(self.may_join(state)) {
-            state.is_change_due = true;
-            self.context.changes.add(self.clone());
+    fn queue_isr_change_if_needed(self: &Arc<Partition>, state: &mut PartitionState) {
+        if !state.is_isr_change_queued && state.replica.wants_change(self.isr_eligibility(state)) {
+            state.is_isr_change_queued = true;
+            self.context.isr_change_queue.add(self.clone());
         }
     }
 }

@@ -1,7 +1,6 @@
 //! The leader's side: what each follower has, and what it gets.
 //!
-//! A follower's session reports the partition once, with the follower's position. Then the partition waits
-//! until it has more, and puts itself on the list of that session. An idle partition is on no list.
+//! A follower's session reports the partition once, with the follower's position. Then the partition waits until it has more, and puts itself in the queue of that session. An idle partition is in no queue.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,35 +10,40 @@ use log::{Log, LogError, ReadError, Region, Slice, Wait};
 use metadata::NodeId;
 use records::{LeaderEpoch, Offset};
 
-use super::opening::Tail;
-use super::session::{AnswerFault, AnswerPart, AnswerRecords, Session};
-use super::{Partition, State};
+use super::opening::LogBounds;
+use super::response::{AnswerFault, AnswerPart, AnswerRecords, ReadLimit, ReadOutcome};
+use super::session::FetchSession;
+use super::{Partition, PartitionState};
 use crate::machine::Role;
 use crate::machine::ends::Ends;
 use crate::machine::history::{LogComparison, end_of_unknown_epoch, stand};
 use crate::machine::leader::FollowerFetch;
-use crate::throttle::cost;
+use crate::throttle::throttled_bytes;
 use crate::waiters::PendingWakeups;
 
-/// A follower that reads from this partition.
+/// A follower that fetches from this partition.
 #[derive(Debug)]
 pub(super) struct AttachedFollower {
-    pub session: Arc<Session>,
+    pub session: Arc<FetchSession>,
     /// Where the next batches for the follower begin.
     pub position: ReplicaPosition,
-    /// The follower holds everything below this offset. Only a [window](super::window) lets `position` pass it.
+    /// The follower has stored all records below this offset. Only a [window](super::window) lets `position` pass it.
+    #[deprecated = "RN:pub:881068:held:stored_end"]
     pub held: Offset,
     /// What was sent since the follower last acknowledged anything.
+    #[deprecated = "RN:pub:6755059:sent_bytes:unacked_bytes"]
     pub sent_bytes: usize,
-    /// The state machine knows what the follower holds.
-    is_counted: bool,
+    /// The state machine knows what the follower has stored.
+    is_progress_recorded: bool,
     /// The follower has everything, and gets the next records as soon as there are any.
+    #[deprecated = "RN:pub:992365:is_waiting:is_caught_up"]
     pub is_waiting: bool,
-    /// The partition is on the session's list of offset updates.
-    has_offset_update: bool,
-    /// The offsets that the follower was last told.
+    /// The partition is in the session's queue of offset updates.
+    is_offset_update_queued: bool,
+    /// The offsets that the follower was last sent.
+    #[deprecated = "RN:pub:4357915:told:sent_offsets"]
     pub told: LeaderOffsets,
-    /// For the session's list of offset updates.
+    /// For the session's queue of offset updates.
     partition: std::sync::Weak<Partition>,
 }
 
@@ -50,34 +54,24 @@ pub(super) struct LeaderOffsets {
     pub log_start: Offset,
 }
 
-/// Stands in [`AttachedFollower::told`] for an offset that the follower has not been told.
-const UNTOLD: Offset = Offset(-1);
+/// Stands in [`AttachedFollower::sent_offsets`] for an offset that the follower has not been sent.
+const NOT_SENT: Offset = Offset(-1);
 
-/// What a follower gets of one partition.
-#[derive(Debug)]
-pub(crate) enum Reply {
-    /// Records, or why there are none.
-    Part(AnswerPart),
-    /// The follower has everything.
-    Nothing,
-    /// The follower has to wait for the throttle.
-    Throttled,
-    /// The next batch does not fit into this answer.
-    NoRoom,
-    /// Ask again from a thread that may wait for the disk.
-    NeedsDisk,
+/// When a follower that has caught up learns of a new high watermark or log start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum OffsetUpdateTiming {
+    WithNextResponse,
+    Immediately,
 }
 
-/// The bytes that a follower may get of one partition.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ReadLimit {
-    /// The limit for all batches together.
-    pub bytes_max: usize,
-    /// The first batch may be larger.
-    pub at_least_one: bool,
+/// Whether a change of the metadata began a leader epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum EpochChange {
+    New,
+    Same,
 }
 
-/// The leader's offsets at the moment when it counted a follower's position.
+/// The leader's offsets at the moment when it recorded a follower's position.
 #[derive(Clone, Copy, Debug)]
 struct LeaderEnds {
     log_end: Offset,
@@ -88,46 +82,49 @@ struct LeaderEnds {
 #[derive(Clone, Copy, Debug)]
 struct FollowerRead {
     position: ReplicaPosition,
-    counted: LeaderEnds,
+    leader_ends: LeaderEnds,
     /// The first offset of the leader's log.
     log_start: Offset,
-    /// See [`Partition::throttled_since`].
-    throttled: Option<Offset>,
+    /// See [`Partition::high_watermark_if_throttled`].
+    throttled_high_watermark: Option<Offset>,
 }
 
 impl AttachedFollower {
-    /// Notes that the high watermark or the log start has moved. A waiting follower learns it with the next answer, or at once if
-    /// it `is_urgent`.
-    pub(super) fn note_offsets(&mut self, is_urgent: bool) {
-        if !self.has_offset_update && self.is_waiting {
-            self.has_offset_update = self.session.add_offset_update(&self.partition);
+    /// Queues the new high watermark or log start for a follower that has caught up. Any other follower gets them with its next batches.
+    pub(super) fn queue_offset_update(&mut self, timing: OffsetUpdateTiming) {
+        if !self.is_offset_update_queued && self.is_waiting {
+            self.is_offset_update_queued = self.session.add_offset_update(&self.partition);
         }
-        if is_urgent && self.is_waiting {
+        if timing == OffsetUpdateTiming::Immediately && self.is_waiting {
             self.session.hurry();
         }
     }
 }
 
-impl State {
-    pub(super) fn has_in_sync(&self, node: NodeId) -> bool {
-        matches!(self.replica.role(), Role::Leader(it) if it.has_in_sync(node))
+impl PartitionState {
+    pub(super) fn is_in_isr(&self, node: NodeId) -> bool {
+        matches!(self.replica.role(), Role::Leader(leader) if leader.has_in_sync(node))
     }
 
-    /// The follower that reads in `session`.
-    fn follower(&self, session: &Arc<Session>) -> Option<&AttachedFollower> {
-        self.attached.iter().find(|it| Arc::ptr_eq(&it.session, session))
+    /// The follower that fetches in `session`.
+    fn follower(&self, session: &Arc<FetchSession>) -> Option<&AttachedFollower> {
+        self.followers.iter().find(|follower| Arc::ptr_eq(&follower.session, session))
     }
 
-    /// The followers that cannot join the in-sync set because their logs begin too late.
-    fn kept_out_by_start(&self) -> Vec<NodeId> {
+    /// The followers that cannot join the ISR because their logs begin too late.
+    fn followers_blocked_by_log_start(&self) -> Vec<NodeId> {
         let Role::Leader(leader) = self.replica.role() else { return Vec::new() };
         leader.kept_out_by_start().collect()
     }
 }
 
 impl Partition {
-    /// Records the position that a follower has reported, and makes an answer to it due.
-    pub(crate) fn attach(self: &Arc<Partition>, session: &Arc<Session>, position: ReplicaPosition) {
+    /// Records the fetch position that a follower has reported in `session`, and queues the partition for that session's next response.
+    pub(crate) fn attach_follower(
+        self: &Arc<Partition>,
+        session: &Arc<FetchSession>,
+        position: ReplicaPosition,
+    ) {
         let mut state = self.state.lock();
         if self.is_retired() {
             session.refuse(position);
@@ -139,41 +136,43 @@ impl Partition {
         }
 
         let node = session.node();
-        let before = state.attached.iter().position(|it| it.session.node() == node);
-        let attached = AttachedFollower {
+        let existing_index =
+            state.followers.iter().position(|follower| follower.session.node() == node);
+        let follower = AttachedFollower {
             session: session.clone(),
             position,
             held: position.offset,
             sent_bytes: 0,
-            is_counted: false,
+            is_progress_recorded: false,
             is_waiting: false,
-            has_offset_update: false,
-            told: LeaderOffsets { high_watermark: UNTOLD, log_start: UNTOLD },
+            is_offset_update_queued: false,
+            told: LeaderOffsets { high_watermark: NOT_SENT, log_start: NOT_SENT },
             partition: Arc::downgrade(self),
         };
 
-        match before.and_then(|at| state.attached.get_mut(at)) {
+        match existing_index.and_then(|index| state.followers.get_mut(index)) {
             // Two fetches of a session can overtake each other.
-            Some(known)
-                if Arc::ptr_eq(&known.session, session)
-                    && (known.position.leader_epoch > position.leader_epoch
-                        || known.position.serial > position.serial) =>
+            Some(existing)
+                if Arc::ptr_eq(&existing.session, session)
+                    && (existing.position.leader_epoch > position.leader_epoch
+                        || existing.position.serial > position.serial) =>
             {
                 return;
             }
-            Some(known) if Arc::ptr_eq(&known.session, session) => {
-                let mut told = known.told;
+            Some(existing) if Arc::ptr_eq(&existing.session, session) => {
+                let mut sent_offsets = existing.told;
 
-                // The follower drops late answers to its last position, so it has to hear the offsets again.
-                told.log_start = UNTOLD;
-                *known = AttachedFollower {
-                    told,
-                    has_offset_update: known.has_offset_update,
-                    ..attached
+                // The follower drops late responses to its last position, so it has to get the offsets again.
+                sent_offsets.log_start = NOT_SENT;
+                *existing = AttachedFollower {
+                    told: sent_offsets,
+                    is_offset_update_queued: existing.is_offset_update_queued,
+                    ..follower
                 };
             }
-            Some(known) => *known = attached,
-            None => state.attached.push(attached),
+            // The follower's new session replaces its old one.
+            Some(existing) => *existing = follower,
+            None => state.followers.push(follower),
         }
 
         drop(state);
@@ -183,148 +182,161 @@ impl Partition {
     /// Tells the followers about a new log start. To be called after records were deleted from the front of
     /// the log.
     pub fn announce_log_start(&self) {
-        for follower in &mut self.state.lock().attached {
-            follower.note_offsets(false);
+        for follower in &mut self.state.lock().followers {
+            follower.queue_offset_update(OffsetUpdateTiming::WithNextResponse);
         }
     }
 
-    /// The followers whose logs begin after this leader's, or did so at their last fetch. Each comes with its log start offset,
-    /// and whether that keeps it out of the in-sync set.
+    /// The followers whose logs begin after this leader's, or did so at their last fetch. Each comes with its log start offset, and whether that keeps it out of the ISR.
     #[must_use]
+    #[deprecated = "RN:pub:5759230:followers_that_start_later:followers_with_later_log_start"]
     pub fn followers_that_start_later(&self) -> Vec<(NodeId, Offset, bool)> {
-        let own_start = self.local_start();
+        let leader_start = self.local_start();
         let state = self.state.lock();
-        let kept_out = state.kept_out_by_start();
-        let starts = state.attached.iter().map(|it| (it.session.node(), it.position.log_start));
-        let starts = starts.map(|(node, start)| (node, start, kept_out.contains(&node)));
-        starts.filter(|&(_, start, is_out)| start > own_start || is_out).collect()
+        let blocked_followers = state.followers_blocked_by_log_start();
+        let starts = state
+            .followers
+            .iter()
+            .map(|follower| (follower.session.node(), follower.position.log_start));
+        let starts = starts.map(|(node, start)| (node, start, blocked_followers.contains(&node)));
+        starts.filter(|&(_, start, is_blocked)| start > leader_start || is_blocked).collect()
     }
 
-    /// Sets whether a follower's log begins so late that it lacks records it should have. It is out of sync for that long.
+    /// Sets whether a follower's log begins so late that it lacks records that the topic retains. It stays out of the ISR for that long.
     pub fn set_starts_late(self: &Arc<Partition>, node: NodeId, is_late: bool) {
         let mut state = self.state.lock();
         state.replica.set_starts_late(node, is_late);
-        self.review(&mut state);
+        self.schedule_isr_checks(&mut state);
     }
 
-    /// Notes that a consumer was sent to a follower.
+    /// Records that a consumer was sent to a follower (KIP-392). From now on, followers get each new high watermark at once.
+    #[deprecated = "RN:pub:1166926:note_read_elsewhere:enable_follower_reads"]
     pub fn note_read_elsewhere(&self) {
-        self.state.lock().is_read_elsewhere = true;
+        self.state.lock().offset_update_timing = OffsetUpdateTiming::Immediately;
     }
 
-    /// Puts the partition on the lists of the followers that lack records.
-    pub(super) fn remind_followers(self: &Arc<Partition>) {
+    /// Queues the partition again for the followers whose last fetch position is not served yet, such as those that wait for the throttle.
+    pub(super) fn requeue_unserved_followers(self: &Arc<Partition>) {
         let state = self.state.lock();
-        for follower in &state.attached {
-            if !follower.is_waiting && !follower.is_counted {
+        for follower in &state.followers {
+            if !follower.is_waiting && !follower.is_progress_recorded {
                 follower.session.add_due(self);
             }
         }
     }
 
-    /// If the follower is throttled and its position is below the high watermark that it last heard of, that high watermark.
-    /// `None` if it may copy at full speed.
-    fn throttled_since(
+    /// Decides whether the replication throttle applies to a fetch: the follower has to be throttled, and `position` below the high watermark that it was last sent. Returns that high watermark, or `None` if the follower may fetch at full speed.
+    fn high_watermark_if_throttled(
         &self,
-        session: &Arc<Session>,
+        session: &Arc<FetchSession>,
         position: &ReplicaPosition,
     ) -> Option<Offset> {
-        let is_throttled =
-            self.throttled.load().as_ref().is_some_and(|it| it.sent.contains(&session.node()));
+        let is_throttled = self
+            .throttled_replicas
+            .load()
+            .as_ref()
+            .is_some_and(|replicas| replicas.sent.contains(&session.node()));
         if !is_throttled {
             return None;
         }
 
-        let told = self.state.lock().follower(session)?.told.high_watermark;
-        let known = if told < Offset::ZERO { self.high_watermark() } else { told };
-        (position.offset < known).then_some(known)
+        let last_sent = self.state.lock().follower(session)?.told.high_watermark;
+        // A negative offset means that none was sent yet.
+        let high_watermark =
+            if last_sent < Offset::ZERO { self.high_watermark() } else { last_sent };
+        (position.offset < high_watermark).then_some(high_watermark)
     }
 
-    /// Forgets a follower, unless it has reported a position after `serial`.
-    pub(crate) fn detach(&self, session: &Arc<Session>, serial: u64) {
-        self.state
-            .lock()
-            .attached
-            .retain(|it| !Arc::ptr_eq(&it.session, session) || it.position.serial > serial);
+    /// Forgets the follower of `session`, unless it has reported a position with a serial number above `serial`.
+    pub(crate) fn detach_follower(&self, session: &Arc<FetchSession>, serial: u64) {
+        self.state.lock().followers.retain(|follower| {
+            !Arc::ptr_eq(&follower.session, session) || follower.position.serial > serial
+        });
     }
 
-    /// After a change of the metadata, makes an answer due for the followers that knew the change before this node: a new epoch,
-    /// or that they have a replica. A new epoch also detaches the followers of older ones.
-    pub(super) fn readmit_followers(self: &Arc<Partition>, has_new_epoch: bool) {
+    /// After a change of the metadata, serves again the followers that knew the change before this node: a new leader epoch, or that they have a replica. A new epoch also detaches the followers of older ones.
+    pub(super) fn requeue_followers(self: &Arc<Partition>, epoch_change: EpochChange) {
+        let has_new_epoch = epoch_change == EpochChange::New;
         let mut state = self.state.lock();
         let epoch = state.replica.epoch();
-        state.attached.retain(|it| it.position.leader_epoch >= epoch || !has_new_epoch);
-        for attached in state.attached.iter_mut().filter(|it| it.position.leader_epoch == epoch) {
-            // A follower that does not wait reports its next position anyway.
-            if has_new_epoch || attached.is_waiting {
-                attached.is_counted = false;
-                attached.session.add_due(self);
+        state
+            .followers
+            .retain(|follower| follower.position.leader_epoch >= epoch || !has_new_epoch);
+        for follower in
+            state.followers.iter_mut().filter(|follower| follower.position.leader_epoch == epoch)
+        {
+            // A follower that has not caught up reports its next position anyway.
+            if has_new_epoch || follower.is_waiting {
+                follower.is_progress_recorded = false;
+                follower.session.add_due(self);
             }
         }
     }
 
-    /// Offers new records to the followers that have everything else, and has the replicator watch for lagging ones.
-    pub(super) fn offer(self: &Arc<Partition>) {
+    /// After an append, queues the partition for the followers that had caught up, and has the replicator check it for lagging followers.
+    pub(super) fn notify_followers(self: &Arc<Partition>) {
         let mut state = self.state.lock();
-        for attached in state.attached.iter_mut().filter(|it| it.is_waiting) {
-            attached.is_waiting = false;
-            attached.session.add_due(self);
+        for follower in state.followers.iter_mut().filter(|follower| follower.is_waiting) {
+            follower.is_waiting = false;
+            follower.session.add_due(self);
         }
-        if !state.is_watched {
-            state.is_watched = true;
-            self.context.to_watch.add(self.clone());
+        if !state.is_lag_watched {
+            state.is_lag_watched = true;
+            self.context.lag_watch_queue.add(self.clone());
         }
     }
 
-    /// The next reply for the follower of `session`: batches, a fault, or why it gets nothing now. A fault detaches the follower.
-    pub(crate) fn reply(
+    /// Serves the current fetch position of the follower of `session`: returns batches, an error, or why it gets nothing now. After an error, the follower has to report a new position. `wait` says whether the read may block on the disk.
+    pub(crate) fn read_for_follower(
         self: &Arc<Partition>,
-        session: &Arc<Session>,
-        answer_limit: ReadLimit,
+        session: &Arc<FetchSession>,
+        response_limit: ReadLimit,
         wait: Wait,
-    ) -> Reply {
-        let Some(position) = self.position_of(session) else { return Reply::Nothing };
-        self.try_reply(session, position, answer_limit, wait).unwrap_or_else(|fault| {
-            self.detach(session, position.serial);
-            Reply::Part(AnswerPart { position, outcome: Err(fault) })
-        })
+    ) -> ReadOutcome {
+        let Some(position) = self.follower_position(session) else { return ReadOutcome::Nothing };
+        self.try_read_for_follower(session, position, response_limit, wait).unwrap_or_else(
+            |error| {
+                self.detach_follower(session, position.serial);
+                ReadOutcome::Response(AnswerPart { position, outcome: Err(error) })
+            },
+        )
     }
 
-    /// Compares the follower's position with the log, counts what it holds, and reads its next batches.
-    fn try_reply(
+    /// Compares the follower's position with the log, records what it has stored, and reads its next batches.
+    fn try_read_for_follower(
         self: &Arc<Partition>,
-        session: &Arc<Session>,
+        session: &Arc<FetchSession>,
         position: ReplicaPosition,
-        answer_limit: ReadLimit,
+        response_limit: ReadLimit,
         wait: Wait,
-    ) -> Result<Reply, AnswerFault> {
-        let throttled = self.throttled_since(session, &position);
-        if throttled.is_some()
-            && !self.context.sending.wait(self.context.env.clock.monotonic()).is_zero()
+    ) -> Result<ReadOutcome, AnswerFault> {
+        let throttled_high_watermark = self.high_watermark_if_throttled(session, &position);
+        if throttled_high_watermark.is_some()
+            && !self.context.leader_throttle.wait(self.context.env.clock.monotonic()).is_zero()
         {
-            return Ok(Reply::Throttled);
+            return Ok(ReadOutcome::Throttled);
         }
 
         let log = match self.open_log() {
             Some(log) => Some(log),
-            None if self.has_all_of_closed_log(&position) => None,
-            None if wait == Wait::Never => return Ok(Reply::NeedsDisk),
+            None if self.is_caught_up_with_closed_log(&position) => None,
+            None if wait == Wait::Never => return Ok(ReadOutcome::WouldBlock),
             None => Some(self.log().map_err(|_| AnswerFault::Storage)?),
         };
 
         // The role cannot change while the follower is judged by this log.
-        let leading = self.leading.read();
-        let current = self.leader_epoch();
-        if position.leader_epoch > current {
-            // It comes back to the list once this node knows the epoch, too.
-            return Ok(Reply::Nothing);
+        let leader_info = self.leader_info.read();
+        let current_epoch = self.leader_epoch();
+        if position.leader_epoch > current_epoch {
+            // The partition is queued again once this node knows the epoch, too.
+            return Ok(ReadOutcome::Nothing);
         }
-        if position.leader_epoch < current {
+        if position.leader_epoch < current_epoch {
             return Err(AnswerFault::FencedEpoch);
         }
 
-        let epoch = leading.ok_or(AnswerFault::NotLeader)?.epoch;
-        let standing = match &log {
+        let epoch = leader_info.ok_or(AnswerFault::NotLeader)?.epoch;
+        let comparison = match &log {
             None => LogComparison::Matches,
             Some(log) => {
                 if log.latest_epoch() != Some(epoch) {
@@ -335,7 +347,7 @@ impl Partition {
         };
 
         let log_start = log.as_ref().map_or_else(|| self.local_start(), |log| log.log_start());
-        let reply_without_batches = |high_watermark, diverging| {
+        let respond_without_batches = |high_watermark, diverging| {
             let mut slice = Slice::empty(position.offset);
             // A follower at or before the log start begins anew there, and needs the state of earlier producers.
             if position.offset <= log_start
@@ -343,46 +355,52 @@ impl Partition {
             {
                 slice.regions.extend(log.producers_below(log_start).map(Region::of));
             }
-            if slice.len() > answer_limit.bytes_max && !answer_limit.at_least_one {
-                return Ok(Reply::NoRoom);
+            if slice.len() > response_limit.bytes_max && !response_limit.at_least_one {
+                return Ok(ReadOutcome::ResponseFull);
             }
 
             let records =
                 AnswerRecords { slice, high_watermark, log_start, diverging, continues: false };
-            Ok(Reply::Part(AnswerPart { position, outcome: Ok(records) }))
+            Ok(ReadOutcome::Response(AnswerPart { position, outcome: Ok(records) }))
         };
 
-        // The follower has records below this leader's log start, and that start is not decided.
-        let keeps_older_records = || self.log_start_for(&position, log_start) < log_start;
-        let watermark_to_tell = || {
+        // The follower has records below this leader's log start, and that start was not set explicitly.
+        let keeps_older_records = || self.log_start_to_send(&position, log_start) < log_start;
+        let high_watermark_to_send = || {
             if keeps_older_records() {
-                super::following::KEEP_A_COPY
+                super::following::QUARANTINE_SENTINEL
             } else {
                 self.high_watermark()
             }
         };
-        match standing {
+        match comparison {
             LogComparison::Matches => {}
-            LogComparison::BeforeStart => return reply_without_batches(watermark_to_tell(), None),
+            LogComparison::BeforeStart => {
+                return respond_without_batches(high_watermark_to_send(), None);
+            }
             // All below the start was committed, so a follower in sync has the right records there.
             LogComparison::Diverges(..)
                 if position.offset == log_start
                     && keeps_older_records()
-                    && self.has_in_sync(session.node()) => {}
+                    && self.is_in_isr(session.node()) => {}
             LogComparison::Diverges(epoch, end) => {
-                // Compaction has passed no record that a follower in sync lacks.
-                if let Some(log) = log.as_ref().filter(|_| !self.has_in_sync(session.node()))
-                    && let Some(later) = end_of_unknown_epoch(&**log, position.last_epoch)
+                // The leader may not know the follower's last epoch because compaction has removed all its batches. That cannot affect a follower in the ISR: compaction has passed no record that it lacks.
+                if let Some(log) = log.as_ref().filter(|_| !self.is_in_isr(session.node()))
+                    && let Some(next_epoch_start) =
+                        end_of_unknown_epoch(&**log, position.last_epoch)
                 {
                     if wait == Wait::Never {
-                        return Ok(Reply::NeedsDisk);
+                        return Ok(ReadOutcome::WouldBlock);
                     }
-                    if log.is_in_gap(later - 1).map_err(|_| AnswerFault::Storage)? {
-                        let unknown = (LeaderEpoch::NONE, later);
-                        return reply_without_batches(watermark_to_tell(), Some(unknown));
+                    if log.is_in_gap(next_epoch_start - 1).map_err(|_| AnswerFault::Storage)? {
+                        let incomparable = (LeaderEpoch::NONE, next_epoch_start);
+                        return respond_without_batches(
+                            high_watermark_to_send(),
+                            Some(incomparable),
+                        );
                     }
                 }
-                return reply_without_batches(watermark_to_tell(), Some((epoch, end)));
+                return respond_without_batches(high_watermark_to_send(), Some((epoch, end)));
             }
             LogComparison::Ahead => {
                 tracing::error!(
@@ -394,81 +412,92 @@ impl Partition {
             }
         }
 
-        let Some(counted) = self.count_position(session, &position, log.as_ref()) else {
+        let Some(leader_ends) = self.record_fetch_position(session, &position, log.as_ref()) else {
             // The log was closed or opened meanwhile, or the follower has moved on.
             session.add_due(self);
-            return Ok(Reply::Nothing);
+            return Ok(ReadOutcome::Nothing);
         };
-        drop(leading);
+        drop(leader_info);
 
         match log {
-            Some(log) if position.offset < counted.log_end => {
-                let read = FollowerRead { position, counted, log_start, throttled };
-                self.read_batches(session, &log, read, answer_limit, wait)
+            Some(log) if position.offset < leader_ends.log_end => {
+                let read =
+                    FollowerRead { position, leader_ends, log_start, throttled_high_watermark };
+                self.read_batches(session, &log, read, response_limit, wait)
             }
-            Some(_) | None => Ok(Reply::Nothing),
+            Some(_) | None => Ok(ReadOutcome::Nothing),
         }
     }
 
     /// Whether the log is closed, and the follower has all of it and need not keep older records. The log can then stay closed.
-    fn has_all_of_closed_log(&self, position: &ReplicaPosition) -> bool {
-        self.tail().is_some_and(|tail| {
-            is_at_end(position, &tail)
-                && self.log_start_for(position, tail.log_start) == tail.log_start
+    fn is_caught_up_with_closed_log(&self, position: &ReplicaPosition) -> bool {
+        self.closed_log_bounds().is_some_and(|bounds| {
+            is_at_log_end(position, &bounds)
+                && self.log_start_to_send(position, bounds.log_start) == bounds.log_start
         })
     }
 
-    /// Reads the next batches for a follower whose log matches this one and ends earlier.
+    /// Reads the next batches for a follower whose log matches this one and ends earlier, and charges the replication throttle if it applies.
     fn read_batches(
         self: &Arc<Partition>,
-        session: &Arc<Session>,
+        session: &Arc<FetchSession>,
         log: &Arc<Log>,
         read: FollowerRead,
-        answer_limit: ReadLimit,
+        response_limit: ReadLimit,
         wait: Wait,
-    ) -> Result<Reply, AnswerFault> {
-        let FollowerRead { position, counted, log_start, throttled } = read;
-        let LeaderEnds { log_end, high_watermark } = counted;
-        let throttle = &self.context.sending;
+    ) -> Result<ReadOutcome, AnswerFault> {
+        let FollowerRead { position, leader_ends, log_start, throttled_high_watermark } = read;
+        let LeaderEnds { log_end, high_watermark } = leader_ends;
+        let throttle = &self.context.leader_throttle;
         log.touch();
 
-        let limit = usize::try_from(position.bytes_max).unwrap_or(0).min(answer_limit.bytes_max);
-        let bytes_max = match throttled {
+        let limit = usize::try_from(position.bytes_max).unwrap_or(0).min(response_limit.bytes_max);
+        let bytes_max = match throttled_high_watermark {
             Some(_) => limit.min(usize::try_from(throttle.piece()).unwrap_or(limit)),
             None => limit,
         };
-        let at_least_one = throttled.is_some() || answer_limit.at_least_one;
+        let at_least_one = throttled_high_watermark.is_some() || response_limit.at_least_one;
 
         match log.try_read(position.offset..log_end, (bytes_max, at_least_one), wait) {
-            Ok(Some(slice)) if slice.is_empty() => Ok(Reply::NoRoom),
+            Ok(Some(slice)) if slice.is_empty() => Ok(ReadOutcome::ResponseFull),
             Ok(Some(mut slice)) => {
                 // An empty follower may have missed the state of earlier producers, or lost it in a crash.
                 if position.offset == position.log_start
-                    && !self.has_in_sync(session.node())
+                    && !self.is_in_isr(session.node())
                     && let Some(producers) = log.producers_below(position.offset)
                 {
                     slice.regions.insert(0, Region::of(producers));
                 }
 
-                if let Some(known) = throttled {
-                    let bytes =
-                        cost(slice.len(), slice.next - position.offset, high_watermark - known);
-                    throttle.charge(bytes, 0, self.context.env.clock.monotonic());
+                if let Some(previous_high_watermark) = throttled_high_watermark {
+                    let charged_bytes = throttled_bytes(
+                        slice.len(),
+                        slice.next - position.offset,
+                        high_watermark - previous_high_watermark,
+                    );
+                    throttle.charge(charged_bytes, 0, self.context.env.clock.monotonic());
                 }
 
-                let continues =
-                    throttled.is_none() && self.send_ahead(session, &position, &slice, log);
-                let log_start = self.log_start_for(&position, log_start);
-                let records =
-                    AnswerRecords { slice, high_watermark, log_start, diverging: None, continues };
-                Ok(Reply::Part(AnswerPart { position, outcome: Ok(records) }))
+                let streams_more = throttled_high_watermark.is_none()
+                    && self.advance_send_window(session, &position, &slice, log);
+                let log_start = self.log_start_to_send(&position, log_start);
+                let records = AnswerRecords {
+                    slice,
+                    high_watermark,
+                    log_start,
+                    diverging: None,
+                    continues: streams_more,
+                };
+                Ok(ReadOutcome::Response(AnswerPart { position, outcome: Ok(records) }))
             }
-            Ok(None) => Ok(Reply::NeedsDisk),
+            // The read would have to wait for the disk.
+            Ok(None) => Ok(ReadOutcome::WouldBlock),
+            // The log was closed or its start has moved since the comparison, so that has to be repeated.
             Err(ReadError::Storage(LogError::Closed) | ReadError::OutOfRange { .. }) => {
                 session.add_due(self);
-                Ok(Reply::Nothing)
+                Ok(ReadOutcome::Nothing)
             }
-            // The follower asks again in a moment.
+            // Another replica can repair the damage. This error makes the follower fetch again in a moment.
             Err(error) if error.is_damage() && self.report_damage() => Err(AnswerFault::NotLeader),
             Err(error) => {
                 tracing::error!(
@@ -480,128 +509,135 @@ impl Partition {
         }
     }
 
-    /// Tells the state machine where the follower is, and returns the leader's offsets at that moment. A follower that has
-    /// everything waits from now on. `None` if `log` is not the current one any more, or if the follower has reported another
-    /// position.
-    fn count_position(
+    /// Tells the state machine the follower's fetch position, and returns the leader's offsets at that moment. `log` is the log that the position was compared with, or `None` if that is closed. Returns `None` if the log was opened or closed since, or if the follower has reported another position.
+    fn record_fetch_position(
         self: &Arc<Partition>,
-        session: &Arc<Session>,
+        session: &Arc<FetchSession>,
         position: &ReplicaPosition,
         log: Option<&Arc<Log>>,
     ) -> Option<LeaderEnds> {
         let mut guard = self.state.lock();
         let state = &mut *guard;
 
-        // An append that this misses finds the follower waiting: it takes the lock after the record is in
-        // the log.
-        let current = self.log.load();
-        let is_current = match (&*current, log) {
-            (Some(current), Some(log)) => Arc::ptr_eq(current, log),
+        // An append that this misses finds the follower marked as caught up, and notifies it: it takes the lock after the record is in the log.
+        let current_log = self.log.load();
+        let is_current = match (&*current_log, log) {
+            (Some(current_log), Some(log)) => Arc::ptr_eq(current_log, log),
             (None, None) => true,
             (Some(_), None) | (None, Some(_)) => false,
         };
-        let at = state.attached.iter().position(|it| Arc::ptr_eq(&it.session, session))?;
-        if !is_current || state.attached.get(at).is_none_or(|it| it.position != *position) {
+        let index =
+            state.followers.iter().position(|follower| Arc::ptr_eq(&follower.session, session))?;
+        if !is_current
+            || state.followers.get(index).is_none_or(|follower| follower.position != *position)
+        {
             return None;
         }
 
+        // The log stays closed only for a follower that has all of it.
         let log_end = log.map_or(position.offset, |log| log.log_end());
-        let mut woken = PendingWakeups::default();
-        if state.attached.get(at).is_some_and(|it| !it.is_counted) {
-            let moved = match log {
+        let mut wakeups = PendingWakeups::default();
+        if state.followers.get(index).is_some_and(|follower| !follower.is_progress_recorded) {
+            let new_high_watermark = match log {
                 Some(_) => None,
                 None => state.replica.opened(Ends { log_end, held: log_end }),
             };
-            let moved = self.count_held(state, at, log_end).or(moved);
-            woken = self.publish(state, moved);
-            self.review(state);
+            let new_high_watermark =
+                self.record_follower_progress(state, index, log_end).or(new_high_watermark);
+            wakeups = self.publish_high_watermark(state, new_high_watermark);
+            self.schedule_isr_checks(state);
         }
 
         let high_watermark = state.replica.high_watermark();
         let offsets = LeaderOffsets { high_watermark, log_start: self.local_start() };
-        if let Some(attached) = state.attached.get_mut(at) {
-            attached.is_counted = true;
-            attached.is_waiting = position.offset >= log_end;
-            if !attached.is_waiting {
-                attached.told = offsets;
-            } else if attached.told != offsets {
-                attached.note_offsets(state.is_read_elsewhere);
+        if let Some(follower) = state.followers.get_mut(index) {
+            follower.is_progress_recorded = true;
+            follower.is_waiting = position.offset >= log_end;
+            if !follower.is_waiting {
+                follower.told = offsets;
+            } else if follower.told != offsets {
+                follower.queue_offset_update(state.offset_update_timing);
             }
         }
 
         drop(guard);
-        woken.wake();
+        wakeups.wake();
         Some(LeaderEnds { log_end, high_watermark })
     }
 
-    /// Tells the state machine what the follower at `index` of `state.attached` holds. Returns the high watermark if it moved.
-    pub(super) fn count_held(
+    /// Tells the state machine what the follower at `index` of `state.followers` has stored. If a later log start keeps a follower out of the ISR, wakes the task that examines those. Returns the high watermark if it moved.
+    pub(super) fn record_follower_progress(
         &self,
-        state: &mut State,
+        state: &mut PartitionState,
         index: usize,
         log_end: Offset,
     ) -> Option<Offset> {
-        let AttachedFollower { session, position, held, .. } = state.attached.get(index)?;
-        let fetched = FollowerFetch {
+        let AttachedFollower { session, position, held: stored_end, .. } =
+            state.followers.get(index)?;
+        let fetch = FollowerFetch {
             node: session.node(),
             node_epoch: session.node_epoch(),
-            offset: *held,
-            is_alive: self.may_join(state)(session.node(), session.node_epoch()),
+            offset: *stored_end,
+            is_alive: self.isr_eligibility(state)(session.node(), session.node_epoch()),
             starts_later: position.log_start > self.local_start(),
         };
 
-        let moved = state.replica.fetched(fetched, log_end);
-        if fetched.starts_later && !state.kept_out_by_start().is_empty() {
+        let new_high_watermark = state.replica.fetched(fetch, log_end);
+        if fetch.starts_later && !state.followers_blocked_by_log_start().is_empty() {
             self.context.late_start.notify_one();
         }
-        moved
+        new_high_watermark
     }
 
-    fn has_in_sync(&self, node: NodeId) -> bool {
-        self.state.lock().has_in_sync(node)
+    fn is_in_isr(&self, node: NodeId) -> bool {
+        self.state.lock().is_in_isr(node)
     }
 
-    /// The log start to tell a follower, which then deletes its records below it. That is the leader's, `own_start`, unless that
-    /// is later than the follower's and not decided yet.
-    fn log_start_for(&self, position: &ReplicaPosition, own_start: Offset) -> Offset {
-        let is_decided = || match self.open_log() {
+    /// The log start to send to a follower, which then deletes its records below it. That is `leader_start`, unless it is later than the follower's and was not set explicitly: older releases let each replica apply retention by itself.
+    fn log_start_to_send(&self, position: &ReplicaPosition, leader_start: Offset) -> Offset {
+        let is_explicit = || match self.open_log() {
             Some(log) => log.is_start_decided(),
-            None => self.is_start_decided.load(Ordering::Acquire),
+            None => self.is_log_start_explicit.load(Ordering::Acquire),
         };
-        if own_start <= position.log_start || is_decided() { own_start } else { position.log_start }
+        if leader_start <= position.log_start || is_explicit() {
+            leader_start
+        } else {
+            position.log_start
+        }
     }
 
-    /// The high watermark and the log start, if the follower does not know them yet.
-    pub(crate) fn offset_update(&self, session: &Arc<Session>) -> Option<AnswerPart> {
+    /// A response without batches that carries the high watermark and the log start to a follower that has caught up. `None` if it already has them, or gets them with its next batches.
+    pub(crate) fn take_offset_update(&self, session: &Arc<FetchSession>) -> Option<AnswerPart> {
         let log_start = self.local_start();
         let mut state = self.state.lock();
         let high_watermark = state.replica.high_watermark();
-        let attached = state.attached.iter_mut().find(|it| Arc::ptr_eq(&it.session, session))?;
-        attached.has_offset_update = false;
+        let follower =
+            state.followers.iter_mut().find(|follower| Arc::ptr_eq(&follower.session, session))?;
+        follower.is_offset_update_queued = false;
 
         let offsets = LeaderOffsets { high_watermark, log_start };
-        if !attached.is_waiting || attached.told == offsets {
+        if !follower.is_waiting || follower.told == offsets {
             return None;
         }
 
-        attached.told = offsets;
+        follower.told = offsets;
         let records = AnswerRecords {
-            slice: Slice::empty(attached.position.offset),
+            slice: Slice::empty(follower.position.offset),
             high_watermark,
-            log_start: self.log_start_for(&attached.position, log_start),
+            log_start: self.log_start_to_send(&follower.position, log_start),
             diverging: None,
             continues: false,
         };
-        Some(AnswerPart { position: attached.position, outcome: Ok(records) })
+        Some(AnswerPart { position: follower.position, outcome: Ok(records) })
     }
 
-    fn position_of(&self, session: &Arc<Session>) -> Option<ReplicaPosition> {
-        self.state.lock().follower(session).map(|it| it.position)
+    fn follower_position(&self, session: &Arc<FetchSession>) -> Option<ReplicaPosition> {
+        self.state.lock().follower(session).map(|follower| follower.position)
     }
 }
 
 /// Whether the follower has all of a closed log.
-fn is_at_end(position: &ReplicaPosition, tail: &Tail) -> bool {
+fn is_at_log_end(position: &ReplicaPosition, bounds: &LogBounds) -> bool {
     let is_empty = position.last_epoch == LeaderEpoch::NONE;
-    position.offset == tail.log_end && (is_empty || position.last_epoch == tail.last_epoch)
+    position.offset == bounds.log_end && (is_empty || position.last_epoch == bounds.last_epoch)
 }

@@ -13,20 +13,19 @@ use records::{LeaderEpoch, Offset};
 use super::{AppendRefusal, Appended, Partition, Writer};
 
 impl Partition {
-    /// Whether this node leads it, and only a mirror may write.
+    /// Whether this node leads the partition, and only a mirror may write to it.
     #[must_use]
     pub fn is_mirror(&self) -> bool {
-        self.leading.read().is_some_and(|it| it.writer == Writer::Mirror)
+        self.leader_info.read().is_some_and(|info| info.allowed_writer == Writer::Mirror)
     }
 
-    /// Appends whole batches of the source unchanged, if the leader epoch is still `epoch`. That has to be above the batches'
-    /// epochs.
+    /// Appends whole batches from the mirror's source cluster unchanged, with their offsets and epochs, if the leader epoch is still `epoch`. That has to be above the batches' epochs.
     pub fn append_mirrored(
         self: &Arc<Partition>,
         batches: &[u8],
         epoch: LeaderEpoch,
     ) -> Result<Appended, AppendRefusal> {
-        self.append_in(epoch, |log| {
+        self.append_as_mirror(epoch, |log| {
             let info = log.append_as_follower(batches)?;
             // The append has forgotten this epoch, which has no record.
             log.begin_epoch(epoch)?;
@@ -34,122 +33,133 @@ impl Partition {
         })
     }
 
-    /// Aborts the transactions that the source has left open. Returns the end of the log.
+    /// Writes abort markers for the transactions that the mirror's source cluster has left open, if the leader epoch is still `epoch`. Returns the log end offset.
+    #[deprecated = "RN:pub:8663378:abort_mirrored:abort_mirrored_transactions"]
     pub fn abort_mirrored(
         self: &Arc<Partition>,
         epoch: LeaderEpoch,
     ) -> Result<Offset, AppendRefusal> {
         let log = self.log().map_err(AppendError::Storage)?;
-        for open in log.active_producers().iter().filter(|it| it.txn_start.is_some()) {
+        for producer in
+            log.active_producers().iter().filter(|producer| producer.txn_start.is_some())
+        {
             let marker = Marker {
-                producer_id: open.producer_id,
-                epoch: open.epoch,
+                producer_id: producer.producer_id,
+                epoch: producer.epoch,
                 committed: false,
-                coordinator_epoch: open.coordinator_epoch.unwrap_or(0),
+                coordinator_epoch: producer.coordinator_epoch.unwrap_or(0),
                 version: 1,
             };
-            self.append_in(epoch, |log| log.append_marker(&marker, epoch))?;
+            self.append_as_mirror(epoch, |log| log.append_marker(&marker, epoch))?;
         }
         Ok(log.log_end())
     }
 
     /// Deletes the acknowledged records below an offset.
-    pub fn trim_mirrored(self: &Arc<Partition>, to: Offset) -> Result<(), LogError> {
-        self.log()?.advance_log_start(to.min(self.high_watermark()))?;
+    #[deprecated = "RN:pub:6503521:trim_mirrored:delete_mirrored_records"]
+    pub fn trim_mirrored(self: &Arc<Partition>, before_offset: Offset) -> Result<(), LogError> {
+        self.log()?.advance_log_start(before_offset.min(self.high_watermark()))?;
         self.announce_log_start();
         Ok(())
     }
 
-    /// Appends what `write` writes on behalf of the mirror, if the leader epoch is still `epoch`.
-    fn append_in(
+    /// Runs `write` on the log on behalf of the mirror, which copies another cluster's partition, if the leader epoch is still `epoch`. Once that epoch is over, every error becomes `NotLeader`.
+    fn append_as_mirror(
         self: &Arc<Partition>,
         epoch: LeaderEpoch,
         write: impl Fn(&Log) -> Result<log::AppendInfo, AppendError>,
     ) -> Result<Appended, AppendRefusal> {
-        let appended = self.append_by(Writer::Mirror, self.min_in_sync(), |log, latest| {
-            if latest == epoch {
+        let result = self.append_as(Writer::Mirror, self.min_in_sync(), |log, current_epoch| {
+            if current_epoch == epoch {
                 write(log)
             } else {
-                Err(AppendError::StaleLeaderEpoch { epoch, latest })
+                Err(AppendError::StaleLeaderEpoch { epoch, latest: current_epoch })
             }
         });
-        appended
-            .map_err(|it| if self.leader_epoch() == epoch { it } else { AppendRefusal::NotLeader })
+        result.map_err(
+            |error| if self.leader_epoch() == epoch { error } else { AppendRefusal::NotLeader },
+        )
     }
 
     /// The log start offset of the mirror's source. No delayed record waits below it, because the source has deleted those.
     #[must_use]
+    #[deprecated = "RN:pub:7438180:source_start:mirror_source_start"]
     pub fn source_start(&self) -> Offset {
-        Offset(self.source_start.load(Ordering::Acquire))
+        Offset(self.mirror_source_start.load(Ordering::Acquire))
     }
 
-    /// Sets [`Partition::source_start`]. To be called once the replicas have all records that the source had when its log began
+    /// Sets [`Partition::mirror_source_start`]. To be called once the replicas have all records that the source had when its log began
     /// at `start`.
+    #[deprecated = "RN:pub:3335678:set_source_start:set_mirror_source_start"]
     pub fn set_source_start(&self, start: Offset) {
-        self.source_start.store(start.0, Ordering::Release);
+        self.mirror_source_start.store(start.0, Ordering::Release);
     }
 
-    /// Whether `image` makes this replica the leader of a mirrored partition whose log may need a change first: it ends before
-    /// the mirror's start, or has to be truncated to follow a promoted copy.
-    pub(super) fn needs_fit_to_mirror(&self, image: &PartitionImage) -> bool {
-        let begins =
+    /// Whether `image` makes this replica the new leader of a mirror (a copy of another cluster's partition) whose log may need a change first: it ends before the offset at which mirroring starts, or has to be truncated to follow a promoted copy.
+    pub(super) fn needs_mirror_alignment(&self, image: &PartitionImage) -> bool {
+        let becomes_leader =
             image.leader == Some(self.storage.node) && image.leader_epoch > self.leader_epoch();
         let Some(mirror) = &image.mirror else { return false };
-        if !begins {
+        if !becomes_leader {
             return false;
         }
 
         matches!(mirror.phase, Phase::Cutting(_))
-            || (mirror.start > 0 && self.ends().is_none_or(|ends| ends.log_end.0 < mirror.start))
+            || (mirror.start > 0
+                && self.log_ends().is_none_or(|ends| ends.log_end.0 < mirror.start))
     }
 
-    /// Makes a new leader's log fit the state of its mirror. Returns an image without a leader if that fails. The caller holds `cutting` until the role has changed.
-    pub(super) fn fit_to_mirror(&self, image: &PartitionImage) -> Option<PartitionImage> {
+    /// Aligns the log of a new leader with its mirror's source cluster: truncates it where the metadata says, or restarts it at the offset at which mirroring starts. If that fails, returns `image` without a leader, to be applied instead; otherwise `None`. The caller holds `truncation_lock` until the role has changed.
+    pub(super) fn align_with_mirror(&self, image: &PartitionImage) -> Option<PartitionImage> {
         let mirror = image.mirror.as_ref()?;
-        if !self.needs_fit_to_mirror(image) {
+        if !self.needs_mirror_alignment(image) {
             return None;
         }
 
         // Without a role, this replica neither appends nor moves its high watermark.
-        let between = PartitionImage {
+        let leaderless = PartitionImage {
             leader: None,
             leader_epoch: self.leader_epoch(),
             partition_epoch: i32::MAX,
             ..image.clone()
         };
 
-        let mut leading = self.leading.write();
-        let ends = self.ends();
-        self.change(|replica| replica.assign(&between, ends));
-        *leading = None;
-        drop(leading);
+        let mut leader_info = self.leader_info.write();
+        let ends = self.log_ends();
+        self.apply_event(|replica| replica.assign(&leaderless, ends));
+        *leader_info = None;
+        drop(leader_info);
 
-        let fitted = self.open_log().ok_or(LogError::Closed).and_then(|log| {
+        let aligned = self.open_log().ok_or(LogError::Closed).and_then(|log| {
             match mirror.phase {
-                Phase::Cutting(at) => self.cut_at(&log, Offset(at))?,
+                Phase::Cutting(offset) => self.quarantine_and_truncate(&log, Offset(offset))?,
                 _ if log.log_end().0 >= mirror.start => return Ok(()),
                 _ => {
                     log.restart_at(Offset(mirror.start))?;
                     log.advance_log_start(Offset(mirror.start))?;
                 }
             }
-            self.note_cut(&log)
+            self.on_log_truncated(&log)
         });
-        Some(self.decline(image, &fitted.err()?, "the log cannot continue where its mirror does"))
+        let error = aligned.err()?;
+        Some(self.decline_leadership(
+            image,
+            &error,
+            "the log cannot continue where its mirror does",
+        ))
     }
 
-    /// Quarantines the records from `at` on and truncates them. If the log begins later or may be compacted there, it quarantines
-    /// all records and restarts empty.
-    fn cut_at(&self, log: &Log, at: Offset) -> Result<(), LogError> {
-        if log.log_end() <= at {
+    /// Truncates the log to `offset`, after it has quarantined the removed records in a separate directory. If the log begins later or may be compacted there, it quarantines all records and restarts empty.
+    fn quarantine_and_truncate(&self, log: &Log, offset: Offset) -> Result<(), LogError> {
+        if log.log_end() <= offset {
             return Ok(());
         }
         // Compaction may have removed earlier records in favour of those that go now.
-        if at < log.log_start() || self.may_be_compacted(log, at) {
-            self.set_aside(log, log.log_start())?;
+        if offset < log.log_start() || self.may_be_compacted(log, offset) {
+            self.quarantine_from(log, log.log_start())?;
             return log.restart_at(Offset::ZERO);
         }
-        self.set_aside(log, at)?;
-        log.truncate_to(at)
+        self.quarantine_from(log, offset)?;
+        log.truncate_to(offset)
     }
 }

@@ -1,4 +1,4 @@
-//! Opens the log of a partition on first use, and answers what is known of a closed one.
+//! Opens the log of a partition on first use, and returns what is known of a closed one.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use log::{DurableListener, Log, LogError};
 use records::{LeaderEpoch, Offset};
 
-use super::{NO_LOG, Partition, PartitionId, UNKNOWN_EPOCH, ends_of};
+use super::{NO_LOG, Partition, PartitionId, UNKNOWN_EPOCH, log_ends_of};
 
 /// Whether the log can be opened.
 #[derive(Debug, Default)]
@@ -21,9 +21,9 @@ pub(super) enum OpenState {
     Deleted,
 }
 
-/// What is known of a closed log. Everything in it is durable.
+/// The offsets and the last epoch of a log. If it is closed, all its records are durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Tail {
+pub(super) struct LogBounds {
     pub log_start: Offset,
     pub log_end: Offset,
     /// The epoch of the last record; [`LeaderEpoch::NONE`] if the log is empty.
@@ -37,8 +37,8 @@ impl Partition {
             return Ok(log);
         }
 
-        let mut opening = self.opening.lock();
-        match &*opening {
+        let mut open_state = self.open_state.lock();
+        match &*open_state {
             OpenState::Allowed | OpenState::Retriable => {}
             OpenState::Failed(error) => {
                 self.request_other_leader();
@@ -47,20 +47,21 @@ impl Partition {
             OpenState::Deleted => return Err(LogError::Closed),
         }
 
+        // Another caller may have opened it while this one waited for the lock.
         if let Some(log) = self.open_log() {
             return Ok(log);
         }
 
-        let opened = self.open();
-        if let Err(LogError::Closed) = opened {
+        let result = self.open_and_recover();
+        if let Err(LogError::Closed) = result {
             // The broker is stopping.
-            return opened;
+            return result;
         }
 
-        let failed_before = matches!(&*opening, OpenState::Retriable);
+        let failed_before = matches!(&*open_state, OpenState::Retriable);
         let topic = &self.id.topic;
         let partition = self.id.index;
-        *opening = match &opened {
+        *open_state = match &result {
             Ok(_) => {
                 if failed_before {
                     tracing::info!(%topic, partition, "the partition is online again");
@@ -77,28 +78,29 @@ impl Partition {
                 }
                 match error {
                     LogError::Io { .. } | LogError::Full { .. } => OpenState::Retriable,
-                    lasting => {
+                    permanent_error => {
                         self.request_other_leader();
                         self.report_damage();
-                        OpenState::Failed(Box::new(lasting.clone()))
+                        OpenState::Failed(Box::new(permanent_error.clone()))
                     }
                 }
             }
         };
-        opened
+        result
     }
 
     /// The damage that keeps the log from opening until a restart. Never waits.
     #[must_use]
     pub fn open_failure(&self) -> Option<LogError> {
-        match &*self.opening.try_lock()? {
+        match &*self.open_state.try_lock()? {
             OpenState::Failed(error) => Some((**error).clone()),
             OpenState::Allowed | OpenState::Retriable | OpenState::Deleted => None,
         }
     }
 
-    /// The log, if it is open. Counts as a use.
+    /// The log, if it is open. Counts as a use, which keeps it from being closed as idle.
     #[must_use]
+    #[deprecated = "RN:pub:2492747:log_at_hand:touch_log_if_open"]
     pub fn log_at_hand(&self) -> Option<Arc<Log>> {
         let log = self.open_log()?;
         log.touch();
@@ -106,25 +108,25 @@ impl Partition {
     }
 
     /// The last stable offset of the closed log. A log's files do not say when its transactions ended.
-    fn stable_when_closed(&self) -> Offset {
+    fn last_stable_of_closed_log(&self) -> Offset {
         let high_watermark = self.high_watermark();
         match &*self.log.load() {
-            // The log is closed, but `rested` has not stored its offset yet.
-            Some(closed) => closed.last_stable(high_watermark),
-            None => Offset(self.was_stable_to.load(Ordering::Acquire)).min(high_watermark),
+            // The log is closed, but its listener has not cached the offset yet.
+            Some(closed_log) => closed_log.last_stable(high_watermark),
+            None => Offset(self.closed_last_stable.load(Ordering::Acquire)).min(high_watermark),
         }
     }
 
-    /// Opens and recovers the log, and makes it this partition's current one. The caller holds `opening`.
-    fn open(self: &Arc<Partition>) -> Result<Arc<Log>, LogError> {
+    /// Opens and recovers the log, and makes it this partition's current one. The caller holds `open_state`.
+    fn open_and_recover(self: &Arc<Partition>) -> Result<Arc<Log>, LogError> {
         let PartitionId { topic_id, topic, index } = &self.id;
         let log = loop {
             let config = self.config.load_full();
             let log = self.storage.dir.open_log(topic, *index, topic_id.0, config)?;
-            match self.take_over(&log) {
+            match self.prepare_opened_log(&log) {
                 // If the log directory failed, it takes no records. Durable records can still be read.
                 Ok(()) | Err(LogError::Fenced { .. }) => break log,
-                // Closed again to make room for other logs: try once more.
+                // Closed again to free file handles for other logs: try once more.
                 Err(LogError::Closed) => {}
                 Err(error) => return Err(error),
             }
@@ -133,34 +135,34 @@ impl Partition {
         let listener: Weak<dyn DurableListener> = Arc::downgrade(self) as Weak<_>;
         log.set_listener(listener);
         // Sets the high watermark before other threads can find the log.
-        self.change(|replica| replica.opened(ends_of(&log)));
-        self.keep_marks(&log);
-        log.assume_stable(self.stable_when_closed());
+        self.apply_event(|replica| replica.opened(log_ends_of(&log)));
+        self.update_tombstone_retention(&log);
+        log.assume_stable(self.last_stable_of_closed_log());
         self.log.store(Some(log.clone()));
 
         // The settings and the role may have changed since they were read above.
         log.set_config(self.config.load_full());
-        self.keep_marks(&log);
-        let leading = *self.leading.read();
-        if let Some(leading) = leading {
+        self.update_tombstone_retention(&log);
+        let leader_info = *self.leader_info.read();
+        if let Some(leader_info) = leader_info {
             // If this fails, the log directory has failed, and appends say so.
-            let _ = self.begin_epoch(leading.epoch);
-            self.change(|replica| replica.opened(ends_of(&log)));
+            let _ = self.begin_epoch(leader_info.epoch);
+            self.apply_event(|replica| replica.opened(log_ends_of(&log)));
         }
 
-        self.known.store(true, Ordering::Release);
+        self.are_offsets_known.store(true, Ordering::Release);
         if !log.damages().is_empty() {
             self.report_damage();
         }
         Ok(log)
     }
 
-    /// Begins the epoch of a leader in a log that was just opened, and syncs what recovery found.
-    fn take_over(&self, log: &Log) -> Result<(), LogError> {
-        self.continue_after_bucket(log)?;
-        let leading = *self.leading.read();
-        if let Some(leading) = leading {
-            log.begin_epoch(leading.epoch)?;
+    /// Prepares a log that was just opened. On a leader, makes it continue after the records in tiered storage, and begins the leader epoch. Then syncs what recovery found.
+    fn prepare_opened_log(&self, log: &Log) -> Result<(), LogError> {
+        self.run_pending_remote_check(log)?;
+        let leader_info = *self.leader_info.read();
+        if let Some(leader_info) = leader_info {
+            log.begin_epoch(leader_info.epoch)?;
         }
         if log.durable_end() < log.log_end() {
             log.sync()?;
@@ -170,22 +172,24 @@ impl Partition {
 
     /// The log, if it is open. Does not count as a use, so the log may still be closed as idle.
     #[must_use]
+    #[deprecated = "RN:pub:3013339:open_log:log_if_open"]
     pub fn open_log(&self) -> Option<Arc<Log>> {
         self.log.load_full().filter(|log| !log.is_closed())
     }
 
-    /// Log start and high watermark of a closed log. `None` if the log is open, was not recovered yet, or has
-    /// records after its high watermark. So the second offset is also the log end.
+    /// The log start offset and the high watermark of a closed log, without opening it. `None` if the log is open, was not recovered yet, or has records after its high watermark. So the second offset is also the log end.
     #[must_use]
+    #[deprecated = "RN:pub:6833553:at_rest:closed_log_offsets"]
     pub fn at_rest(&self) -> Option<(Offset, Offset)> {
         if self.log.load().is_some() {
             return None;
         }
-        if !self.known.load(Ordering::Acquire) {
-            if !self.is_unused() {
+        if !self.are_offsets_known.load(Ordering::Acquire) {
+            // The offsets from before a restart may be out of date, unless the partition was never written to.
+            if !self.was_never_written() {
                 return None;
             }
-            self.known.store(true, Ordering::Release);
+            self.are_offsets_known.store(true, Ordering::Release);
         }
 
         let high_watermark = self.high_watermark();
@@ -199,8 +203,9 @@ impl Partition {
         (!is_behind).then(|| (self.log_start(), high_watermark))
     }
 
-    /// Whether some offsets may be markers of transactions. It opens no log, so it assumes markers in one that was never open.
+    /// Whether the log may contain transaction markers. It opens no log, so it assumes markers in one that was never open.
     #[must_use]
+    #[deprecated = "RN:pub:6717485:has_ended_transactions:may_have_transaction_markers"]
     pub fn has_ended_transactions(&self) -> bool {
         match &*self.log.load() {
             Some(log) => log.has_ended_transactions(),
@@ -208,31 +213,33 @@ impl Partition {
         }
     }
 
-    /// What is known of a closed log without opening it. `None` if the log is open, or has to be opened
-    /// first.
-    pub(super) fn tail(&self) -> Option<Tail> {
+    /// The offsets and the last epoch of a closed log, without opening it. A partition that was never written to counts as an empty log. `None` if the log is open, or has to be opened first.
+    pub(super) fn closed_log_bounds(&self) -> Option<LogBounds> {
         if self.log.load().is_some() {
             return None;
         }
 
-        let last_epoch = self.last_epoch.load(Ordering::Acquire);
-        let resting = match last_epoch {
+        let last_epoch = self.closed_last_epoch.load(Ordering::Acquire);
+        let closed_log = match last_epoch {
             NO_LOG => None,
             _ => self.storage.dir.resting(self.id.topic_id.0, self.id.index),
         };
 
-        let Some(resting) = resting else {
+        let Some(closed_log) = closed_log else {
             if last_epoch != NO_LOG {
-                if !self.is_unused() {
+                if !self.was_never_written() {
                     return None;
                 }
                 // Spares the next caller a look at the disk. If the log was opened and closed meanwhile,
                 // its epoch stays.
-                let known = UNKNOWN_EPOCH;
-                let relaxed = Ordering::Relaxed;
-                let _ = self.last_epoch.compare_exchange(known, NO_LOG, relaxed, relaxed);
+                let _ = self.closed_last_epoch.compare_exchange(
+                    UNKNOWN_EPOCH,
+                    NO_LOG,
+                    Ordering::Relaxed,
+                    Ordering::Relaxed,
+                );
             }
-            return Some(Tail {
+            return Some(LogBounds {
                 log_start: Offset::ZERO,
                 log_end: Offset::ZERO,
                 last_epoch: LeaderEpoch::NONE,
@@ -240,28 +247,28 @@ impl Partition {
         };
 
         let last_epoch = match last_epoch {
-            // The last process may have reopened the log, and crashed before it listed that in the catalogue.
+            // The last process may have reopened the log, and crashed before it recorded that in the log directory's list of closed logs.
             UNKNOWN_EPOCH => return None,
-            _ if resting.log_start == resting.log_end => LeaderEpoch::NONE,
-            known => LeaderEpoch(known),
+            _ if closed_log.log_start == closed_log.log_end => LeaderEpoch::NONE,
+            epoch => LeaderEpoch(epoch),
         };
-        Some(Tail { log_start: resting.log_start, log_end: resting.log_end, last_epoch })
+        Some(LogBounds { log_start: closed_log.log_start, log_end: closed_log.log_end, last_epoch })
     }
 
     /// Whether the partition has never had a log in this directory.
-    fn is_unused(&self) -> bool {
+    fn was_never_written(&self) -> bool {
         let PartitionId { topic_id, topic, index } = &self.id;
         self.storage.dir.is_unused(topic, topic_id.0, *index)
     }
 
-    /// The size of all segments.
+    /// The size of all local segments. Opens the log only if it needs recovery.
     pub fn size_bytes(self: &Arc<Partition>) -> Result<u64, LogError> {
         let topic_id = self.id.topic_id.0;
         let index = self.id.index;
         if let Some(log) = self.open_log() {
             Ok(log.size_bytes())
-        } else if let Some(resting) = self.storage.dir.resting(topic_id, index) {
-            Ok(resting.bytes)
+        } else if let Some(closed_log) = self.storage.dir.resting(topic_id, index) {
+            Ok(closed_log.bytes)
         } else if self.storage.dir.is_unrecovered(topic_id, index) {
             Ok(self.log()?.size_bytes())
         } else {

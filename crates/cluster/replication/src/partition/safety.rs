@@ -9,12 +9,13 @@ use metadata::{PartitionAtEpoch, PartitionImage};
 use records::{LeaderEpoch, Offset};
 
 use super::Partition;
-use super::following::tail_of;
+use super::following::bounds_of;
+use crate::machine::CommittedRecords;
 
 /// The most leader epochs that a replica reports for a comparison of logs.
-const EPOCHS_TOLD_MAX: usize = 32;
+const REPORTED_EPOCHS_MAX: usize = 32;
 
-/// What a replica holds, for an unclean election.
+/// What a replica has in its log, for an election that compares logs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogSummary {
     /// The epoch of its last record; [`LeaderEpoch::NONE`] if it has none.
@@ -22,46 +23,49 @@ pub struct LogSummary {
     /// The offset after its last record.
     pub log_end: Offset,
     /// It knows that the records below this offset were committed.
+    #[deprecated = "RN:pub:3756084:committed:high_watermark"]
     pub committed: Offset,
     /// Its newest epochs with their end offsets, the newest first. They show where two logs diverge.
     pub epochs: Vec<(LeaderEpoch, Offset)>,
 }
 
 impl Partition {
-    /// Applies the partition's safety state from the metadata: from which offset on compaction has to keep tombstones and
-    /// markers, the epoch of the last comparison of logs, and whether this replica is trusted again.
-    pub(super) fn protect(&self, image: &PartitionImage) {
+    /// Applies the metadata that protects committed records: from which offset on compaction has to keep tombstones and transaction markers, and the last leader epoch that began by comparing the replicas' logs. A replica from a stale data directory is trusted again once it is in the ISR.
+    pub(super) fn apply_safety_metadata(&self, image: &PartitionImage) {
         // A replica that is not in sync may be copying a record whose tombstone it has yet to get.
+        let all_in_sync = image.is_whole();
         let kept_from = match image.replicas.len() {
             // Any other node may have an old replica, and be assigned again.
             1 if !self.context.has_peers() => Offset::MAX,
-            _ if image.is_whole() => image.safety.settled(),
+            // All replicas have passed this offset.
+            _ if all_in_sync => image.safety.settled(),
             _ => Offset::ZERO,
         };
 
-        self.marks_kept_from.store(kept_from.0, Ordering::SeqCst);
+        self.tombstones_kept_from.store(kept_from.0, Ordering::SeqCst);
         if let Some(log) = self.open_log() {
-            self.keep_marks(&log);
+            self.update_tombstone_retention(&log);
         }
 
-        self.compared_epoch.store(image.safety.compared_epoch().0, Ordering::Release);
+        self.last_log_comparison_epoch.store(image.safety.compared_epoch().0, Ordering::Release);
         if image.isr.contains(&self.storage.node) {
-            self.is_doubted.store(false, Ordering::Release);
+            self.may_be_stale.store(false, Ordering::Release);
         }
     }
 
     /// Tells the log from which offset on compaction has to keep tombstones and transaction markers.
-    pub(super) fn keep_marks(&self, log: &Log) {
+    pub(super) fn update_tombstone_retention(&self, log: &Log) {
         // Under the lock, so that an older value cannot follow a newer one.
         let _state = self.state.lock();
-        log.keep_marks_from(Offset(self.marks_kept_from.load(Ordering::SeqCst)));
+        log.keep_marks_from(Offset(self.tombstones_kept_from.load(Ordering::SeqCst)));
     }
 
-    /// Whether this replica quarantines and truncates committed records that its leader lacks, instead of deposing that leader.
-    pub(super) fn may_discard_committed(&self) -> bool {
-        self.may_lose_committed.load(Ordering::Acquire)
-            || self.is_doubted.load(Ordering::Acquire)
-            || self.config.load().durability == Durability::Relaxed
+    /// Whether this replica quarantines and truncates committed records that its leader lacks, instead of deposing that leader. It does if unclean elections are allowed, if its data directory may be an old copy, or if the topic has `durability=relaxed`.
+    pub(super) fn committed_records_policy(&self) -> CommittedRecords {
+        let may_discard = self.allows_unclean_election.load(Ordering::Acquire)
+            || self.may_be_stale.load(Ordering::Acquire)
+            || self.config.load().durability == Durability::Relaxed;
+        if may_discard { CommittedRecords::MayDiscard } else { CommittedRecords::Keep }
     }
 
     /// Whether compaction may have looked at records from `offset` on.
@@ -72,22 +76,22 @@ impl Partition {
     /// If this replica leads and others exist, asks the controller for another leader. Called when the log cannot be opened for
     /// good.
     pub(super) fn request_other_leader(&self) {
-        let leading = *self.leading.read();
-        if let Some(leading) = leading
+        let leader_info = *self.leader_info.read();
+        if let Some(leader_info) = leader_info
             && self.replica_count.load(Ordering::Relaxed) > 1
         {
             let topic = self.id.topic_id;
             let partition = self.id.index;
-            self.context.dispute(PartitionAtEpoch {
+            self.context.events.request_election(PartitionAtEpoch {
                 topic,
                 partition,
-                leader_epoch: leading.epoch.0,
+                leader_epoch: leader_info.epoch.0,
             });
         }
     }
 
     /// Quarantines the records from `from` on: copies them to a directory of their own, and logs a warning.
-    pub(super) fn set_aside(&self, log: &Log, from: Offset) -> Result<(), LogError> {
+    pub(super) fn quarantine_from(&self, log: &Log, from: Offset) -> Result<(), LogError> {
         if log.log_start().max(from) < log.log_end() {
             let dir = log.set_aside_from(from)?;
             tracing::warn!(
@@ -99,37 +103,52 @@ impl Partition {
         Ok(())
     }
 
-    /// Lowers the saved high watermark after a cut, before other records take the place of the committed ones.
-    pub(super) fn lower_saved_high_watermark(&self, to: Offset) -> Result<(), LogError> {
+    /// Lowers the checkpointed high watermark after a truncation, before other records take the offsets of the committed ones.
+    pub(super) fn lower_high_watermark_checkpoint(
+        &self,
+        high_watermark: Offset,
+    ) -> Result<(), LogError> {
         let key = (self.id.topic_id.0, self.id.index);
-        self.storage.dir.save_high_watermarks(|saved| {
-            saved.offsets.entry(key).and_modify(|offset| *offset = to.min(*offset));
+        self.storage.dir.save_high_watermarks(|checkpoint| {
+            checkpoint
+                .offsets
+                .entry(key)
+                .and_modify(|offset| *offset = high_watermark.min(*offset));
         })
     }
 
-    /// The high watermark to save for the next process. Unlike [`Partition::high_watermark`], it needs no open log.
+    /// The high watermark to checkpoint for the next process. Unlike [`Partition::high_watermark`], it needs no open log.
     #[must_use]
+    #[deprecated = "RN:pub:5992414:committed:high_watermark_to_checkpoint"]
     pub fn committed(&self) -> Offset {
         self.state.lock().replica.committed()
     }
 
-    /// Summarizes this replica's log for a comparison with others: its end, what is committed, and where its last epochs end. May open the
-    /// log.
+    /// Summarizes this replica's log for an election that compares logs: its end, its high watermark, and where its last leader epochs end. Opens the log unless it is known to be empty.
+    #[deprecated = "RN:pub:7961402:holding:log_summary"]
     pub fn holding(self: &Arc<Partition>) -> Result<LogSummary, LogError> {
-        let (tail, epochs) = match self.tail() {
-            Some(tail) if tail.last_epoch == LeaderEpoch::NONE => (tail, Vec::new()),
+        let (bounds, epochs) = match self.closed_log_bounds() {
+            Some(bounds) if bounds.last_epoch == LeaderEpoch::NONE => (bounds, Vec::new()),
             _ => {
                 let log = self.log()?;
-                let tail = tail_of(&log);
-                let before = |&(epoch, end): &(LeaderEpoch, Offset)| {
-                    let has_older = end > tail.log_start && epoch.0 > 0;
+                let bounds = bounds_of(&log);
+                let previous_epoch = |&(epoch, end): &(LeaderEpoch, Offset)| {
+                    let has_older = end > bounds.log_start && epoch.0 > 0;
                     log.end_of_epoch(LeaderEpoch(epoch.0 - 1)).filter(|_| has_older)
                 };
-                let epochs = std::iter::successors(Some((tail.last_epoch, tail.log_end)), before);
-                (tail, epochs.take(EPOCHS_TOLD_MAX).collect())
+                let epochs = std::iter::successors(
+                    Some((bounds.last_epoch, bounds.log_end)),
+                    previous_epoch,
+                );
+                (bounds, epochs.take(REPORTED_EPOCHS_MAX).collect())
             }
         };
-        let committed = self.committed().clamp(tail.log_start, tail.log_end);
-        Ok(LogSummary { last_epoch: tail.last_epoch, log_end: tail.log_end, committed, epochs })
+        let high_watermark = self.committed().clamp(bounds.log_start, bounds.log_end);
+        Ok(LogSummary {
+            last_epoch: bounds.last_epoch,
+            log_end: bounds.log_end,
+            committed: high_watermark,
+            epochs,
+        })
     }
 }

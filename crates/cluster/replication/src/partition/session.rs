@@ -1,11 +1,8 @@
-//! The session in which one follower reads from all leaders on this node.
+//! The fetch session in which one follower reads from all leaders on this node.
 //!
-//! The follower reports a partition once, and later only if its position changed. The partitions know where each
-//! follower is ([`super::leading`]). The session has the list of those with news: an answer costs what has changed, and
-//! not what exists.
+//! The follower reports a partition once, and later only if its position changed. The partitions know where each follower is ([`super::leading`]). The session has the queue of those with something to send: a response costs what has changed, and not what exists.
 //!
-//! Records, and reasons why there are none, make an answer due. A new high watermark or log start does not:
-//! it travels with the next answer.
+//! Records and errors trigger a response. A new high watermark or log start does not: it travels with the next response.
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -14,356 +11,348 @@ use std::time::Duration;
 
 use client::ReplicaPosition;
 use env::clock::sleep;
-use log::{Slice, Wait};
+use log::Wait;
 use metadata::{NodeId, TopicId};
 use parking_lot::Mutex;
-use records::{LeaderEpoch, Offset};
-use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use uuid::Uuid;
 
 use super::Partition;
 use super::context::Context;
-use super::leading::{ReadLimit, Reply};
+use super::response::{AnswerFault, AnswerPart, ReadLimit, ReadOutcome};
 
 /// The first wait before a partition is looked up again that this node does not have yet. It doubles.
-const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(5);
+const LOOKUP_BACKOFF_MIN: Duration = Duration::from_millis(5);
 
 /// Looks up a partition of this node.
+#[deprecated = "RN:pub:8239358:Find:PartitionLookup"]
 pub type Find<'a> = &'a (dyn Fn(TopicId, i32) -> Option<Arc<Partition>> + Sync);
 
-/// What a follower gets of one partition.
+/// The fetch session of one follower.
 #[derive(Debug)]
-pub struct AnswerPart {
-    /// The position that this answers.
-    pub position: ReplicaPosition,
-    /// The batches from the follower's position on, or why there are none.
-    pub outcome: Result<AnswerRecords, AnswerFault>,
-}
-
-/// Batches for a follower.
-#[derive(Debug)]
-pub struct AnswerRecords {
-    /// Whole batches; may be empty.
-    pub slice: Slice,
-    /// The leader's high watermark.
-    pub high_watermark: Offset,
-    /// The first offset of the leader's log. If it is after the follower's position, the follower
-    /// continues there.
-    pub log_start: Offset,
-    /// Set if the follower's log ends with records that the leader does not have: the leader's newest
-    /// epoch that is not above the follower's last one, and its end.
-    pub diverging: Option<(LeaderEpoch, Offset)>,
-    /// The leader sends the next batches without waiting for another position.
-    pub continues: bool,
-}
-
-/// Why a follower gets no batches of a partition. Variants are encoded by their position, so new ones go to the end.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum AnswerFault {
-    /// There is no such partition here, or not yet.
-    UnknownPartition,
-    /// This node does not lead the partition.
-    NotLeader,
-    /// The follower knows an older leader epoch.
-    FencedEpoch,
-    /// The follower knows a newer leader epoch.
-    UnknownEpoch,
-    /// The position is not in the leader's log.
-    OutOfRange,
-    /// The leader's log cannot be read.
-    Storage,
-}
-
-/// The session of one follower.
-#[derive(Debug)]
-pub(crate) struct Session {
+pub(crate) struct FetchSession {
     node: NodeId,
-    node_epoch: i64,
-    lists: Mutex<Lists>,
-    /// The list of due partitions has grown, or the session is over.
-    news: Notify,
+    broker_epoch: i64,
+    queues: Mutex<SessionQueues>,
+    /// A queue has grown, or the session is closed.
+    wakeup: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Lists {
-    is_over: bool,
-    /// Partitions with records or faults. May contain one twice.
-    due: VecDeque<Arc<Partition>>,
+struct SessionQueues {
+    is_closed: bool,
+    /// Partitions with records or errors to send. May contain one twice.
+    ready: VecDeque<Arc<Partition>>,
     /// Partitions that wait for the throttle, first in, first out.
     throttled: VecDeque<Arc<Partition>>,
-    /// Some of the offset updates must not wait for the next answer.
-    is_urgent: bool,
+    /// Some of the offset updates must not wait for the next response.
+    has_urgent_offset_update: bool,
     /// Partitions whose high watermark or log start changed.
     offset_updates: Vec<Weak<Partition>>,
     /// Positions in partitions that this node does not have yet. The follower may be the first to know a
     /// new topic.
-    unknown: Vec<ReplicaPosition>,
+    unknown_positions: Vec<ReplicaPosition>,
     /// Positions in partitions that this node no longer has.
-    refused: Vec<ReplicaPosition>,
+    rejected_positions: Vec<ReplicaPosition>,
 }
 
-impl Session {
-    pub fn new(node: NodeId, node_epoch: i64) -> Arc<Session> {
-        Arc::new(Session { node, node_epoch, lists: Mutex::default(), news: Notify::new() })
+impl FetchSession {
+    pub fn new(node: NodeId, broker_epoch: i64) -> Arc<FetchSession> {
+        Arc::new(FetchSession {
+            node,
+            broker_epoch,
+            queues: Mutex::default(),
+            wakeup: Notify::new(),
+        })
     }
 
+    #[deprecated = "RN:pub:5723475:is_over:is_closed"]
     pub fn is_over(&self) -> bool {
-        self.lists.lock().is_over
+        self.queues.lock().is_closed
     }
 
     pub fn node(&self) -> NodeId {
         self.node
     }
 
+    #[deprecated = "RN:pub:352602:node_epoch:broker_epoch"]
     pub fn node_epoch(&self) -> i64 {
-        self.node_epoch
+        self.broker_epoch
     }
 
-    /// Makes an answer for this partition due.
+    /// Queues a partition that has records or an error for the follower, and wakes the task that builds the next response.
+    #[deprecated = "RN:pub:4053855:add_due:mark_ready"]
     pub fn add_due(&self, partition: &Arc<Partition>) {
-        let mut lists = self.lists.lock();
-        if !lists.is_over {
-            lists.due.push_back(partition.clone());
-            drop(lists);
-            self.news.notify_one();
+        let mut queues = self.queues.lock();
+        if !queues.is_closed {
+            queues.ready.push_back(partition.clone());
+            drop(queues);
+            self.wakeup.notify_one();
         }
     }
 
-    /// Queues this partition's high watermark and log start for the next answer. Returns false if the session is over.
+    /// Queues this partition's high watermark and log start for the next response. Returns false if the session is closed.
     pub fn add_offset_update(&self, partition: &Weak<Partition>) -> bool {
-        let mut lists = self.lists.lock();
-        if !lists.is_over {
-            lists.offset_updates.push(partition.clone());
+        let mut queues = self.queues.lock();
+        if !queues.is_closed {
+            queues.offset_updates.push(partition.clone());
         }
-        !lists.is_over
+        !queues.is_closed
     }
 
-    /// Queues an error for a position in a replica that is gone. The follower gets it with the next answer.
+    /// Queues an error for a position in a replica that is gone. The follower gets it with the next response.
+    #[deprecated = "RN:pub:421951:refuse:reject_position"]
     pub fn refuse(&self, position: ReplicaPosition) {
-        self.lists.lock().refused.push(position);
-        self.news.notify_one();
+        self.queues.lock().rejected_positions.push(position);
+        self.wakeup.notify_one();
     }
 
     /// Sends the offset updates at once, without waiting for records.
+    #[deprecated = "RN:pub:1175683:hurry:flush_offset_updates"]
     pub fn hurry(&self) {
-        if !std::mem::replace(&mut self.lists.lock().is_urgent, true) {
-            self.news.notify_one();
+        let was_urgent = std::mem::replace(&mut self.queues.lock().has_urgent_offset_update, true);
+        if !was_urgent {
+            self.wakeup.notify_one();
         }
     }
 
-    /// Makes the next throttled partition due, if the throttle allows it.
+    /// Moves the first throttled partition to the front of the ready queue, if the replication throttle allows more bytes.
     fn release_throttled(&self, context: &Context) {
-        let mut lists = self.lists.lock();
-        if !lists.throttled.is_empty()
-            && context.sending.wait(context.env.clock.monotonic()).is_zero()
-            && let Some(next) = lists.throttled.pop_front()
+        let mut queues = self.queues.lock();
+        if !queues.throttled.is_empty()
+            && context.leader_throttle.wait(context.env.clock.monotonic()).is_zero()
+            && let Some(partition) = queues.throttled.pop_front()
         {
-            lists.due.push_front(next);
+            queues.ready.push_front(partition);
         }
     }
 
-    /// Applies a report of the follower: detaches it from the `forgotten` partitions, and records its new positions.
+    /// Applies a report of the follower: detaches it from the `forgotten` partitions (topic id and index), and records its new fetch positions.
+    #[deprecated = "RN:pub:2779537:update:apply_report"]
     pub fn update(
         self: &Arc<Self>,
         forgotten: &[(Uuid, i32)],
         positions: Vec<ReplicaPosition>,
-        find: Find<'_>,
+        find_partition: Find<'_>,
     ) {
-        for &(topic, index) in forgotten {
-            if let Some(partition) = find(TopicId(topic), index) {
-                partition.detach(self, u64::MAX);
+        for &(topic_id, index) in forgotten {
+            if let Some(partition) = find_partition(TopicId(topic_id), index) {
+                // No position has a higher serial number, so this always detaches.
+                partition.detach_follower(self, u64::MAX);
             }
         }
 
-        if !positions.is_empty() && self.attach(positions, find) {
-            // The answer that waits has to look up the unknown partitions again.
-            self.news.notify_one();
+        if positions.is_empty() {
+            return;
+        }
+        let has_unknown = self.attach_positions(positions, find_partition);
+        if has_unknown {
+            // The task that builds the next response has to look up the unknown partitions again.
+            self.wakeup.notify_one();
         }
     }
 
-    /// Tells the partitions where the follower is. Returns whether there are some that this node does not
-    /// have yet.
-    fn attach(self: &Arc<Self>, positions: Vec<ReplicaPosition>, find: Find<'_>) -> bool {
-        let mut unknown = std::mem::take(&mut self.lists.lock().unknown);
-        unknown.extend(positions);
-        unknown.retain(|position| match find(TopicId(position.topic_id), position.partition) {
-            Some(partition) => {
-                partition.attach(self, *position);
-                false
+    /// Hands the follower's fetch positions to their partitions, together with earlier ones whose partition was unknown. Keeps those whose partition this node does not have yet, and returns whether there are any.
+    fn attach_positions(
+        self: &Arc<Self>,
+        positions: Vec<ReplicaPosition>,
+        find_partition: Find<'_>,
+    ) -> bool {
+        let mut unattached = std::mem::take(&mut self.queues.lock().unknown_positions);
+        unattached.extend(positions);
+        unattached.retain(|position| {
+            match find_partition(TopicId(position.topic_id), position.partition) {
+                Some(partition) => {
+                    partition.attach_follower(self, *position);
+                    false
+                }
+                None => true,
             }
-            None => true,
         });
-        if unknown.is_empty() {
+        if unattached.is_empty() {
             return false;
         }
 
-        self.lists.lock().unknown.extend(unknown);
+        self.queues.lock().unknown_positions.extend(unattached);
         true
     }
 
-    fn has_unknown(&self) -> bool {
-        !self.lists.lock().unknown.is_empty()
+    fn has_unknown_partitions(&self) -> bool {
+        !self.queues.lock().unknown_positions.is_empty()
     }
 
-    /// The errors for partitions that this node does not have. One that it may still get is refused only if the answer `is_late`.
-    fn take_refused(&self, is_late: bool) -> Vec<AnswerPart> {
-        let mut lists = self.lists.lock();
-        let mut positions = std::mem::take(&mut lists.refused);
-        if is_late {
-            positions.append(&mut lists.unknown);
-        }
-        let refuse =
+    /// Gives up waiting for the partitions that this node does not have yet. The follower gets an error for each.
+    fn reject_unknown_partitions(&self) {
+        let queues = &mut *self.queues.lock();
+        queues.rejected_positions.append(&mut queues.unknown_positions);
+    }
+
+    /// Takes the error responses for the partitions that this node does not have.
+    fn take_rejections(&self) -> Vec<AnswerPart> {
+        let positions = std::mem::take(&mut self.queues.lock().rejected_positions);
+        let to_error =
             |position| AnswerPart { position, outcome: Err(AnswerFault::UnknownPartition) };
-        positions.into_iter().map(refuse).collect()
+        positions.into_iter().map(to_error).collect()
     }
 
-    /// Ends the session, drops its lists, and wakes the answers that wait.
+    /// Closes the session, drops its queues, and wakes the tasks that wait to build a response.
+    #[deprecated = "RN:pub:741064:end:close"]
     pub fn end(&self) {
-        let mut lists = self.lists.lock();
-        let ended = Lists { is_over: true, ..Lists::default() };
-        let before = std::mem::replace(&mut *lists, ended);
-        drop(lists);
-        drop(before);
-        self.news.notify_waiters();
-        self.news.notify_one();
+        let mut queues = self.queues.lock();
+        let closed = SessionQueues { is_closed: true, ..SessionQueues::default() };
+        let old_queues = std::mem::replace(&mut *queues, closed);
+        // The old queues are dropped outside the lock, because that may drop partitions.
+        drop(queues);
+        drop(old_queues);
+        self.wakeup.notify_waiters();
+        // Leaves a permit for a task that is about to wait.
+        self.wakeup.notify_one();
     }
 
-    /// Puts together the next answer, of about `bytes_max` bytes at most. Waits until there is something to send, or until the
-    /// future `end` completes.  Returns `None` if the session is over.
+    /// Builds the next response to the follower, of about `bytes_max` bytes at most. Waits until there is something to send, or until the future `deadline` completes. Until then, it keeps looking up the partitions that this node does not have yet. Returns `None` if the session is closed.
+    #[deprecated = "RN:pub:3486389:answer:next_response"]
     pub async fn answer(
         self: &Arc<Self>,
         context: &Context,
         bytes_max: usize,
-        end: impl Future<Output = ()>,
-        find: Find<'_>,
+        deadline: impl Future<Output = ()>,
+        find_partition: Find<'_>,
     ) -> Option<Vec<AnswerPart>> {
-        let mut end = pin!(end);
-        let mut is_late = false;
-        let mut has_unknown = self.attach(Vec::new(), find);
-        let mut look_again_after = LOOK_AGAIN_AFTER;
+        let mut deadline = pin!(deadline);
+        let mut is_past_deadline = false;
+        let mut has_unknown = self.attach_positions(Vec::new(), find_partition);
+        let mut lookup_backoff = LOOKUP_BACKOFF_MIN;
 
         loop {
             self.release_throttled(context);
-            let mut parts = self.take_due(bytes_max).await;
-            let Lists { is_over, is_urgent, .. } = *self.lists.lock();
-            if is_over {
+            let mut responses = self.read_ready_partitions(bytes_max).await;
+            let SessionQueues { is_closed, has_urgent_offset_update: is_urgent, .. } =
+                *self.queues.lock();
+            if is_closed {
                 return None;
             }
-            parts.extend(self.take_refused(is_late));
-            if is_late || is_urgent || !parts.is_empty() {
-                parts.extend(self.take_offset_updates());
-                return Some(parts);
+            if is_past_deadline {
+                self.reject_unknown_partitions();
+            }
+            responses.extend(self.take_rejections());
+            if is_past_deadline || is_urgent || !responses.is_empty() {
+                responses.extend(self.take_offset_updates());
+                return Some(responses);
             }
 
-            let has_throttled = !self.lists.lock().throttled.is_empty();
-            let throttle =
-                async { sleep(context.sending.wait(context.env.clock.monotonic())).await };
+            let has_throttled = !self.queues.lock().throttled.is_empty();
+            let throttle_delay =
+                async { sleep(context.leader_throttle.wait(context.env.clock.monotonic())).await };
             tokio::select! {
-                () = self.news.notified() => has_unknown = self.has_unknown(),
-                () = &mut end => is_late = true,
-                () = throttle, if has_throttled => {}
-                () = async { sleep(look_again_after).await }, if has_unknown => {
-                    look_again_after *= 2;
-                    has_unknown = self.attach(Vec::new(), find);
+                () = self.wakeup.notified() => has_unknown = self.has_unknown_partitions(),
+                () = &mut deadline => is_past_deadline = true,
+                () = throttle_delay, if has_throttled => {}
+                () = async { sleep(lookup_backoff).await }, if has_unknown => {
+                    lookup_backoff *= 2;
+                    has_unknown = self.attach_positions(Vec::new(), find_partition);
                 }
             }
         }
     }
 
-    /// The answer parts of the due partitions, up to `bytes_max`. Those that need the disk are read on a blocking thread.
-    async fn take_due(self: &Arc<Self>, bytes_max: usize) -> Vec<AnswerPart> {
-        let mut answer = Answer { parts: Vec::new(), bytes_left: bytes_max };
-        let mut from_disk = Vec::new();
-        while answer.bytes_left > 0 {
-            let Some(partition) = self.lists.lock().due.pop_front() else { break };
-            match answer.add(self, &partition, Wait::Never) {
+    /// Reads the ready partitions for the follower, up to `bytes_max`. Those that would block on the disk are read on a blocking thread.
+    async fn read_ready_partitions(self: &Arc<Self>, bytes_max: usize) -> Vec<AnswerPart> {
+        let mut builder = ResponseBuilder { responses: Vec::new(), bytes_left: bytes_max };
+        let mut needs_disk = Vec::new();
+        while builder.bytes_left > 0 {
+            let Some(partition) = self.queues.lock().ready.pop_front() else { break };
+            match builder.add_partition(self, &partition, Wait::Never) {
                 AddOutcome::Done => {}
-                AddOutcome::NeedsDisk => from_disk.push(partition),
-                AddOutcome::NoRoom => {
-                    self.lists.lock().due.push_front(partition);
+                AddOutcome::WouldBlock => needs_disk.push(partition),
+                AddOutcome::ResponseFull => {
+                    self.queues.lock().ready.push_front(partition);
                     break;
                 }
             }
         }
 
-        if from_disk.is_empty() {
-            return answer.parts;
+        if needs_disk.is_empty() {
+            return builder.responses;
         }
 
         let session = self.clone();
         let read = env::blocking(move || {
             // Partitions that need the disk get a byte limit of their own, or they would starve beside a busy partition.
-            let mut warm = std::mem::take(&mut answer.parts);
-            answer.bytes_left = bytes_max;
-            for partition in from_disk {
-                let is_full = answer.bytes_left == 0;
-                if is_full || answer.add(&session, &partition, Wait::ForDisk) != AddOutcome::Done {
-                    session.lists.lock().due.push_front(partition);
+            let mut responses = std::mem::take(&mut builder.responses);
+            builder.bytes_left = bytes_max;
+            for partition in needs_disk {
+                let is_full = builder.bytes_left == 0;
+                if is_full
+                    || builder.add_partition(&session, &partition, Wait::ForDisk)
+                        != AddOutcome::Done
+                {
+                    session.queues.lock().ready.push_front(partition);
                 }
             }
-            warm.append(&mut answer.parts);
-            warm
+            responses.append(&mut builder.responses);
+            responses
         });
-        // The runtime is stopping.
+        // An error means that the runtime is stopping.
         read.await.unwrap_or_default()
     }
 
-    /// The answer parts that only carry a new high watermark or log start.
+    /// Takes the responses that only carry a new high watermark or log start to the follower.
     fn take_offset_updates(self: &Arc<Self>) -> Vec<AnswerPart> {
         let offset_updates = {
-            let mut lists = self.lists.lock();
-            lists.is_urgent = false;
-            std::mem::take(&mut lists.offset_updates)
+            let mut queues = self.queues.lock();
+            queues.has_urgent_offset_update = false;
+            std::mem::take(&mut queues.offset_updates)
         };
         offset_updates
             .iter()
-            .filter_map(|partition| partition.upgrade()?.offset_update(self))
+            .filter_map(|partition| partition.upgrade()?.take_offset_update(self))
             .collect()
     }
 }
 
-/// An answer that is being put together.
-struct Answer {
-    parts: Vec<AnswerPart>,
+/// A response that is being put together.
+struct ResponseBuilder {
+    responses: Vec<AnswerPart>,
     bytes_left: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum AddOutcome {
     Done,
-    NoRoom,
-    NeedsDisk,
+    ResponseFull,
+    WouldBlock,
 }
 
-impl Answer {
-    /// Adds what the follower gets of one partition, if it fits.
-    fn add(
+impl ResponseBuilder {
+    /// Reads one partition for the follower of `session`, and adds the result if it fits. A throttled partition goes to the session's throttled queue instead.
+    fn add_partition(
         &mut self,
-        session: &Arc<Session>,
+        session: &Arc<FetchSession>,
         partition: &Arc<Partition>,
         wait: Wait,
     ) -> AddOutcome {
-        let limit = ReadLimit { bytes_max: self.bytes_left, at_least_one: self.parts.is_empty() };
-        match partition.reply(session, limit, wait) {
-            Reply::Part(part) => {
-                let len = part.outcome.as_ref().map_or(0, |records| records.slice.len());
+        // The first batch of a response may exceed the limit, or a large one would never be sent.
+        let limit =
+            ReadLimit { bytes_max: self.bytes_left, at_least_one: self.responses.is_empty() };
+        match partition.read_for_follower(session, limit, wait) {
+            ReadOutcome::Response(response) => {
+                let len = response.outcome.as_ref().map_or(0, |records| records.slice.len());
                 self.bytes_left = self.bytes_left.saturating_sub(len);
-                self.parts.push(part);
+                self.responses.push(response);
                 AddOutcome::Done
             }
-            Reply::Nothing => AddOutcome::Done,
-            Reply::Throttled => {
-                let mut lists = session.lists.lock();
-                if !lists.is_over {
-                    lists.throttled.push_back(partition.clone());
+            ReadOutcome::Nothing => AddOutcome::Done,
+            ReadOutcome::Throttled => {
+                let mut queues = session.queues.lock();
+                if !queues.is_closed {
+                    queues.throttled.push_back(partition.clone());
                 }
-                drop(lists);
-                session.news.notify_one();
+                drop(queues);
+                session.wakeup.notify_one();
                 AddOutcome::Done
             }
-            Reply::NoRoom => AddOutcome::NoRoom,
-            Reply::NeedsDisk => AddOutcome::NeedsDisk,
+            ReadOutcome::ResponseFull => AddOutcome::ResponseFull,
+            ReadOutcome::WouldBlock => AddOutcome::WouldBlock,
         }
     }
 }

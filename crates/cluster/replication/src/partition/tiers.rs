@@ -1,6 +1,6 @@
-//! What a replica knows of the records in the bucket: the offsets from the metadata, and nothing else.
+//! What a replica knows of the remote log, which is the part in tiered storage: the offsets from the metadata, and nothing else.
 //!
-//! Replication deals only with the local log. Invariant on a leader: the log ends at or after the end of the bucket's part.
+//! Replication deals only with the local log. Invariant on a leader: the log ends at or after the end of the remote log.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,35 +14,39 @@ use super::Partition;
 /// Longer than a transaction lasts, and shorter than it takes a log to forget an idle producer.
 const TRANSACTION_MS_MAX: i64 = 3_600_000;
 
-/// How a new leader has to compare its log with the part in the bucket.
+/// Stands in `Partition::remote_log_start` while there is no remote log.
+pub(super) const NO_REMOTE_LOG: i64 = -1;
+
+/// How a new leader has to compare its log with the remote log.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct BucketComparison {
+pub(super) struct RemoteLogCheck {
     /// The leader epoch for the transaction markers that it writes. `None` for a mirror, which gets them from its source.
     marker_epoch: Option<LeaderEpoch>,
-    /// The log may have other records than the bucket at the same offsets.
-    is_doubted: bool,
+    /// The log may have other records than the remote log at the same offsets.
+    may_diverge: bool,
 }
 
 impl Partition {
-    /// The part in the bucket, as the metadata has it.
+    /// The part of the log that is in tiered storage, as the metadata has it.
     #[must_use]
+    #[deprecated = "RN:pub:9969699:remote:remote_log"]
     pub fn remote(&self) -> Option<Arc<Remote>> {
-        self.remote.load_full()
+        self.remote_log.load_full()
     }
 
-    /// The first offset of the partition, on the disk or in the bucket.
+    /// The first offset of the partition, on the disk or in tiered storage.
     #[must_use]
     pub fn log_start(&self) -> Offset {
         self.start_beside(self.local_start())
     }
 
-    /// [`Partition::log_start`] for a given local start. The caller has to read the local start first: it moves only after an
-    /// upload is known here, so the two values then fit together.
+    /// The first offset over both tiers, for a given local log start. The caller has to read the local start first: it moves only after an upload is known here, so the two values then fit together.
     #[must_use]
     #[inline]
+    #[deprecated = "RN:pub:912974:start_beside:log_start_given_local"]
     pub fn start_beside(&self, local_start: Offset) -> Offset {
-        match self.remote_start.load(Ordering::Acquire) {
-            -1 => local_start,
+        match self.remote_log_start.load(Ordering::Acquire) {
+            NO_REMOTE_LOG => local_start,
             start => Offset(start),
         }
     }
@@ -50,82 +54,90 @@ impl Partition {
     /// Like [`Log::end_of_epoch`], over both tiers.
     #[must_use]
     pub fn end_of_epoch(&self, log: &Log, epoch: LeaderEpoch) -> Option<(LeaderEpoch, Offset)> {
-        let (known, end) = log.end_of_epoch(epoch)?;
-        let cut = self.remote().and_then(|it| it.end_of_epoch(epoch));
-        Some((known, cut.map_or(end, |cut| cut.min(end))))
+        let (floor_epoch, local_end) = log.end_of_epoch(epoch)?;
+        let remote_end = self.remote().and_then(|remote| remote.end_of_epoch(epoch));
+        Some((floor_epoch, remote_end.map_or(local_end, |remote_end| remote_end.min(local_end))))
     }
 
-    /// Stores the partition's range in the bucket from `image`, before the role changes. Returns the log, if a new leader has
-    /// opened it for [`Partition::check_remote`].
-    pub(super) fn set_remote(self: &Arc<Partition>, image: &PartitionImage) -> Option<Arc<Log>> {
-        if image.remote.is_some() || self.remote.load().is_some() {
-            self.remote.store(image.remote.clone());
-            self.remote_start
-                .store(image.remote.as_ref().map_or(-1, |it| it.start), Ordering::Release);
+    /// Stores the partition's range in tiered storage from `image`, before the role changes. If this replica becomes the leader and has to compare its log with that range, opens the log and returns it.
+    pub(super) fn update_remote_log(
+        self: &Arc<Partition>,
+        image: &PartitionImage,
+    ) -> Option<Arc<Log>> {
+        if image.remote.is_some() || self.remote_log.load().is_some() {
+            self.remote_log.store(image.remote.clone());
+            self.remote_log_start.store(
+                image.remote.as_ref().map_or(NO_REMOTE_LOG, |remote| remote.start),
+                Ordering::Release,
+            );
         }
-        if self.owe_comparison(image) { self.log().ok() } else { None }
+        let needs_check = self.schedule_remote_check(image);
+        if needs_check { self.log().ok() } else { None }
     }
 
-    /// Notes whether this replica begins to lead with a log that may not fit the records in the bucket, and so has to be compared
-    /// with them. Returns whether it does.
-    fn owe_comparison(&self, image: &PartitionImage) -> bool {
+    /// Decides whether this replica becomes the leader with a log that may not continue the remote log (tiered storage). If so, marks a comparison of the two as pending, and returns true.
+    fn schedule_remote_check(&self, image: &PartitionImage) -> bool {
         let will_lead = image.leader == Some(self.storage.node);
         let remote = if will_lead { image.remote.as_deref() } else { None };
         let Some(remote) = remote else {
-            *self.owed_comparison.lock() = None;
+            *self.pending_remote_check.lock() = None;
             return false;
         };
 
-        let is_doubted =
-            remote.last_epoch.is_some_and(|it| image.safety.may_be_cut_after(LeaderEpoch(it)));
+        // An unclean election or a crash since the last upload may have replaced the uploaded records here.
+        let may_diverge = remote
+            .last_epoch
+            .is_some_and(|last_epoch| image.safety.may_be_cut_after(LeaderEpoch(last_epoch)));
+        // This replica already leads in this epoch.
         if image.leader_epoch <= self.leader_epoch() && self.is_leader() {
             return false;
         }
-        let fits = !is_doubted
-            && remote.crossing.is_empty()
-            && self.ends().is_some_and(|it| it.log_end.0 >= remote.end);
-        if fits {
+        let has_unfinished_transactions = !remote.crossing.is_empty();
+        let continues_remote_log = !may_diverge
+            && !has_unfinished_transactions
+            && self.log_ends().is_some_and(|ends| ends.log_end.0 >= remote.end);
+        if continues_remote_log {
             return false;
         }
 
-        let is_mirror = image.mirror.as_ref().is_some_and(|it| it.is_read_only());
+        let is_mirror = image.mirror.as_ref().is_some_and(|mirror| mirror.is_read_only());
+        // A read-only mirror gets its transaction markers from its source cluster.
         let marker_epoch = (!is_mirror).then_some(image.leader_epoch);
-        *self.owed_comparison.lock() = Some(BucketComparison { marker_epoch, is_doubted });
+        *self.pending_remote_check.lock() = Some(RemoteLogCheck { marker_epoch, may_diverge });
         true
     }
 
-    /// Makes a new leader's log continue after the records in the bucket. Returns an image without a leader if that fails, so
-    /// that this replica does not lead. The caller holds `cutting` until the role has changed, because as a follower it may still
-    /// be about to truncate.
-    pub(super) fn check_remote(&self, image: &PartitionImage) -> Option<PartitionImage> {
-        if !self.owe_comparison(image) {
+    /// Makes a new leader's log continue after the records in tiered storage. If that fails, returns `image` without a leader, to be applied instead; otherwise `None`. The caller holds `truncation_lock` until the role has changed, because as a follower it may still be about to truncate.
+    pub(super) fn align_with_remote_log(&self, image: &PartitionImage) -> Option<PartitionImage> {
+        let needs_check = self.schedule_remote_check(image);
+        if !needs_check {
             return None;
         }
 
         // A log that is closed now is compared when it opens.
         let log = self.open_log()?;
-        match self.continue_after_bucket(&log) {
+        match self.run_pending_remote_check(&log) {
             Ok(()) | Err(LogError::Closed) => None,
             Err(error) => {
-                let why = "the log cannot continue after the records in the bucket";
-                Some(self.decline(image, &error, why))
+                let reason = "the log cannot continue after the records in the bucket";
+                Some(self.decline_leadership(image, &error, reason))
             }
         }
     }
 
-    /// Declines to lead: logs `why`, asks for another leader, and returns the image without one.
-    pub(super) fn decline(
+    /// Declines to lead: logs `reason`, asks the controller for another leader if there are other replicas, and returns `image` without a leader.
+    pub(super) fn decline_leadership(
         &self,
         image: &PartitionImage,
         error: &LogError,
-        why: &str,
+        reason: &str,
     ) -> PartitionImage {
         tracing::error!(
             topic = %self.id.topic, partition = self.id.index, %error,
-            "{why}, so this node does not lead it; repair the disk, and restart the node"
+            "{reason}, so this node does not lead it; repair the disk, and restart the node"
         );
         if image.replicas.len() > 1 {
-            self.context.dispute(PartitionAtEpoch {
+            self.context.events.request_election(PartitionAtEpoch {
                 topic: self.id.topic_id,
                 partition: self.id.index,
                 leader_epoch: image.leader_epoch.0,
@@ -134,90 +146,94 @@ impl Partition {
         PartitionImage { leader: None, ..image.clone() }
     }
 
-    /// Carries out the pending comparison of a new leader's log with the bucket, if there is one. A leader that lacks uploaded
-    /// records, after an unclean election or a crash, continues after them. They were acknowledged, and the bucket has the last
-    /// copy.
-    pub(super) fn continue_after_bucket(&self, log: &Log) -> Result<(), LogError> {
-        let owed = *self.owed_comparison.lock();
-        if let Some((owed, remote)) = owed.zip(self.remote()) {
-            self.continue_after(log, &remote, owed)?;
-            *self.owed_comparison.lock() = None;
+    /// Carries out the pending comparison of a new leader's log with the remote log (tiered storage), if there is one. A leader that lacks uploaded records, after an unclean election or a crash, continues after them. They were acknowledged, and the remote log has the last copy.
+    pub(super) fn run_pending_remote_check(&self, log: &Log) -> Result<(), LogError> {
+        let pending = *self.pending_remote_check.lock();
+        if let Some((pending, remote)) = pending.zip(self.remote()) {
+            self.continue_after_remote_log(log, &remote, pending)?;
+            *self.pending_remote_check.lock() = None;
         }
         Ok(())
     }
 
-    /// Restarts the log at the end of the bucket's range if it ends earlier or has other records there. Then writes the
-    /// transaction markers that it lacks.
-    fn continue_after(
+    /// Restarts the local log at the end of the remote log (tiered storage), if it ends earlier or has other records there. Then writes the markers that it lacks for transactions that began in the remote log.
+    fn continue_after_remote_log(
         &self,
         log: &Log,
         remote: &Remote,
-        comparison: BucketComparison,
+        check: RemoteLogCheck,
     ) -> Result<(), LogError> {
-        let BucketComparison { marker_epoch: epoch, is_doubted } = comparison;
-        let end = Offset(remote.end);
-        let has_other_records = is_doubted
-            && log.log_start() < end
-            && remote
-                .last_epoch
-                .is_some_and(|last| log.epoch_of(end - 1) != Some(LeaderEpoch(last)));
-        if log.log_end() >= end && !has_other_records {
-            return end_crossing(log, remote, epoch, is_doubted);
+        let remote_end = Offset(remote.end);
+        let has_other_records = check.may_diverge
+            && log.log_start() < remote_end
+            && remote.last_epoch.is_some_and(|last_epoch| {
+                log.epoch_of(remote_end - 1) != Some(LeaderEpoch(last_epoch))
+            });
+        if log.log_end() >= remote_end && !has_other_records {
+            return write_missing_markers(log, remote, check);
         }
 
         tracing::warn!(
-            topic = %self.id.topic, partition = self.id.index, own_end = %log.log_end(), %end,
+            topic = %self.id.topic, partition = self.id.index, own_end = %log.log_end(), end = %remote_end,
             "the new leader lacks records that the bucket has, and continues after them"
         );
 
-        // The last leader may have moved a waiting record to the end that is lost now. This log may have an earlier copy. It must not
-        // be delivered from here, because the skipped offsets may hold its delivery or its recall.
-        if log.log_end() >= end || self.delays_delivery() {
-            self.set_aside(log, log.log_start())?;
+        // The last leader may have moved a delayed record to the end that is lost now. This log may have an earlier copy. It must not be delivered from here, because the skipped offsets may hold its delivery or its cancellation.
+        if log.log_end() >= remote_end || self.delays_delivery() {
+            self.quarantine_from(log, log.log_start())?;
         }
 
-        log.restart_at(end)?;
-        log.advance_log_start(end)?;
-        end_crossing(log, remote, epoch, is_doubted)?;
-        self.note_cut(log)
+        log.restart_at(remote_end)?;
+        log.advance_log_start(remote_end)?;
+        write_missing_markers(log, remote, check)?;
+        self.on_log_truncated(log)
     }
 }
 
-/// Writes the markers that a log lacks for transactions in the bucket. A log that is restored from a backup knows the outcomes only by them.
-fn end_crossing(
+/// Writes the markers that a log lacks for the transactions that cross the end of the remote log (tiered storage): their records were uploaded, but their markers were not. A log that is restored from a backup knows the outcomes only by them.
+fn write_missing_markers(
     log: &Log,
     remote: &Remote,
-    epoch: Option<LeaderEpoch>,
-    is_doubted: bool,
+    check: RemoteLogCheck,
 ) -> Result<(), LogError> {
-    let end = Offset(remote.end);
+    let RemoteLogCheck { marker_epoch, may_diverge } = check;
+    let remote_end = Offset(remote.end);
     let producers = log.active_producers();
-    let is_bare = log.log_end() == end;
+    let ends_with_remote_log = log.log_end() == remote_end;
     let mut has_written = false;
-    for (crossing, epoch) in remote.crossing.iter().zip(epoch.into_iter().cycle()) {
+    for crossing in &remote.crossing {
+        // A mirror has no epoch for markers, because it gets them from its source cluster.
+        let Some(epoch) = marker_epoch else { break };
         let producer_id = ProducerId(crossing.producer);
         let producer_epoch = ProducerEpoch(crossing.epoch);
-        let open = producers.iter().find(|producer| {
+        let open_producer = producers.iter().find(|producer| {
             // A new replica may have begun inside the transaction. It has then seen no marker of that producer.
             let continues_crossing = |start| {
-                is_doubted
+                may_diverge
                     && producer.epoch == producer_epoch
                     && producer.coordinator_epoch.is_none()
-                    && log.epoch_of(start).map(|it| it.0) == remote.last_epoch
+                    && log.epoch_of(start).map(|epoch| epoch.0) == remote.last_epoch
                     && producer.last_timestamp.0.saturating_sub(remote.max_timestamp)
                         < TRANSACTION_MS_MAX
             };
             producer.producer_id == producer_id
-                && producer.txn_start.is_some_and(|start| start < end || continues_crossing(start))
+                && producer
+                    .txn_start
+                    .is_some_and(|start| start < remote_end || continues_crossing(start))
         });
 
         // A new replica may have begun after the transaction's last batch.
-        if is_bare || open.is_some() || (is_doubted && !log.knows_producer(producer_id)) {
+        if ends_with_remote_log
+            || open_producer.is_some()
+            || (may_diverge && !log.knows_producer(producer_id))
+        {
             let marker = Marker {
                 producer_id,
                 epoch: producer_epoch,
                 committed: crossing.is_committed,
-                coordinator_epoch: open.and_then(|it| it.coordinator_epoch).unwrap_or(0),
+                coordinator_epoch: open_producer
+                    .and_then(|producer| producer.coordinator_epoch)
+                    .unwrap_or(0),
                 version: 0,
             };
             if let Err(AppendError::Storage(error)) = log.append_marker(&marker, epoch) {
@@ -226,7 +242,7 @@ fn end_crossing(
             has_written = true;
         }
     }
-    if is_bare || has_written { log.sync().map(drop) } else { Ok(()) }
+    if ends_with_remote_log || has_written { log.sync().map(drop) } else { Ok(()) }
 }
 
 #[cfg(test)]
@@ -259,11 +275,12 @@ mod tests {
         let remote = Remote { end: 100, last_epoch: Some(epoch.0), crossing, ..Remote::default() };
         log.restart_at(Offset(100)).unwrap();
         copy(1);
-        end_crossing(&log, &remote, Some(epoch), true).unwrap();
+        let check = RemoteLogCheck { marker_epoch: Some(epoch), may_diverge: true };
+        write_missing_markers(&log, &remote, check).unwrap();
         assert_eq!(log.last_stable(log.log_end()), Offset(102), "the marker is missing");
 
         copy(2);
-        end_crossing(&log, &remote, Some(epoch), true).unwrap();
+        write_missing_markers(&log, &remote, check).unwrap();
         assert_eq!(log.last_stable(log.log_end()), Offset(102), "the next transaction has ended");
     }
 }

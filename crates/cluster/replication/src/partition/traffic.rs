@@ -1,4 +1,4 @@
-//! Figures for metrics: what clients have written to a replica and read from it since the process started.
+//! Counters for metrics: what clients have written to a replica and read from it since the process started.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -9,6 +9,7 @@ use super::Partition;
 
 /// Counts the traffic of clients. Replication does not count.
 #[derive(Debug, Default)]
+#[deprecated = "RN:pub:9179695:Traffic:ClientTraffic"]
 pub struct Traffic {
     /// Records that were appended.
     pub records_in: AtomicU64,
@@ -27,6 +28,7 @@ impl Partition {
 
     /// Counts a client's append.
     #[inline]
+    #[deprecated = "RN:pub:2722671:count_in:count_produced"]
     pub fn count_in(&self, appended: &AppendInfo) {
         for traffic in [&self.traffic, &self.storage.traffic] {
             traffic.records_in.fetch_add(appended.records, Relaxed);
@@ -36,6 +38,7 @@ impl Partition {
 
     /// Counts bytes that go to a consumer.
     #[inline]
+    #[deprecated = "RN:pub:5732204:count_out:count_consumed"]
     pub fn count_out(&self, bytes: usize) {
         if bytes > 0 {
             self.traffic.bytes_out.fetch_add(bytes as u64, Relaxed);
@@ -43,15 +46,17 @@ impl Partition {
         }
     }
 
-    /// Like [`Partition::size_bytes`], but never opens the log. A log that waits for recovery counts as empty.
+    /// The size of the local segments, without ever opening the log. A log that waits for recovery counts as empty.
     #[must_use]
     pub fn known_size_bytes(&self) -> u64 {
         match &*self.log.load() {
             Some(log) => log.size_bytes(),
             None if self.high_watermark().0 == 0 => 0,
-            None => {
-                self.storage.dir.resting(self.id.topic_id.0, self.id.index).map_or(0, |it| it.bytes)
-            }
+            None => self
+                .storage
+                .dir
+                .resting(self.id.topic_id.0, self.id.index)
+                .map_or(0, |closed_log| closed_log.bytes),
         }
     }
 }

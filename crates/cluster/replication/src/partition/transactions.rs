@@ -8,42 +8,42 @@ use records::{ProducerEpoch, ProducerId};
 use super::{AppendRefusal, Appended, Partition};
 
 impl Partition {
-    /// What a transactional batch of this producer needs before it may be appended. `None` if its
-    /// transaction is already open here.
+    /// Starts the verification (KIP-890) that a transactional batch of this producer needs before it may be appended: the caller has to ask the transaction coordinator. `None` if its transaction is already open here.
+    #[deprecated = "RN:pub:4242100:verification:required_verification"]
     pub fn verification(
         self: &Arc<Partition>,
         producer: ProducerId,
         epoch: ProducerEpoch,
     ) -> Result<Option<Verification>, AppendRefusal> {
-        self.look_at_log(|log| log.verification(producer, epoch))
+        self.with_leader_log(|log| log.verification(producer, epoch))
     }
 
-    /// Whether a transactional batch of this producer could be appended now.
+    /// Checks that a transactional batch of this producer could be appended now. `verification` is the one that the transaction coordinator has confirmed, if any (KIP-890).
     pub fn check_transaction(
         self: &Arc<Partition>,
         producer: ProducerId,
         epoch: ProducerEpoch,
         verification: Option<Verification>,
     ) -> Result<(), AppendRefusal> {
-        self.look_at_log(|log| log.check_transaction(producer, epoch, verification))
+        self.with_leader_log(|log| log.check_transaction(producer, epoch, verification))
     }
 
-    /// Runs `look` on the log if this node leads, and reopens the log as often as it is closed meanwhile.
-    fn look_at_log<T>(
+    /// Runs `inspect` on the log if this node leads, however small the ISR is. Reopens the log as often as it is closed meanwhile.
+    fn with_leader_log<T>(
         self: &Arc<Partition>,
-        look: impl Fn(&Log) -> Result<T, AppendError>,
+        inspect: impl Fn(&Log) -> Result<T, AppendError>,
     ) -> Result<T, AppendRefusal> {
         loop {
-            Partition::admit(*self.leading.read(), 0)?;
-            match look(&*self.log().map_err(AppendError::Storage)?) {
+            Partition::ensure_leader_with_isr(*self.leader_info.read(), 0)?;
+            match inspect(&*self.log().map_err(AppendError::Storage)?) {
                 // Closed because it was idle.
                 Err(AppendError::Storage(LogError::Closed)) => {}
-                found => return Ok(found?),
+                result => return Ok(result?),
             }
         }
     }
 
-    /// Writes the marker that ends a transaction. It counts once all in-sync replicas have it.
+    /// Writes the marker that ends a transaction. It takes effect once all in-sync replicas have it.
     pub fn append_marker(
         self: &Arc<Partition>,
         marker: &Marker,

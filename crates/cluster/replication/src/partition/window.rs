@@ -1,9 +1,8 @@
-//! The leader sends batches ahead of what an in-sync follower holds, and the follower acknowledges them as they become durable.
+//! The leader sends batches ahead of what an in-sync follower has stored, and the follower acknowledges them as they become durable.
 //!
-//! Any other follower gets one answer for each position that it reports. So does one whose window is used up.
+//! Any other follower gets one response for each position that it reports. So does one whose window is used up.
 //!
-//! Invariant: `held <= position.offset` for each attached follower. The two differ only after the leader has found that the
-//! reported position matches its log. So an acknowledgement between them needs no other comparison.
+//! Invariant: `stored_end <= position.offset` for each attached follower. The two differ only after the leader has found that the reported position matches its log. So an acknowledgement between them needs no other comparison.
 
 use std::sync::Arc;
 
@@ -12,49 +11,55 @@ use log::{Log, Slice};
 use records::Offset;
 
 use super::leading::LeaderOffsets;
-use super::session::Session;
-use super::{Partition, ends_of};
+use super::session::FetchSession;
+use super::{Partition, log_ends_of};
 
 /// What a follower gets of one partition between two acknowledgements. It limits what a slow disk has to catch up on.
 const WINDOW_BYTES: usize = 4 << 20;
 
-/// What a follower holds of the batches after a position.
+/// How much a follower has stored of the batches that were streamed after a position.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Ack {
+pub(crate) struct FollowerAck {
     /// The serial number of the position.
     pub serial: u64,
-    /// The follower holds everything below this offset.
+    /// The follower has stored all records below this offset.
+    #[deprecated = "RN:pub:9179571:held:stored_end"]
     pub held: Offset,
     pub log_start: Offset,
 }
 
 impl Partition {
-    /// Called when the leader sends `slice` from `position`. Moves the follower's position past the slice if the window allows, and returns whether it did.
-    pub(super) fn send_ahead(
+    /// Called when the leader sends `slice` from `position`. Moves the follower's position past the slice, so that the next batches follow without another fetch. Returns whether it did: the follower has to be in the ISR, and its unacknowledged bytes within the window.
+    pub(super) fn advance_send_window(
         self: &Arc<Partition>,
-        session: &Arc<Session>,
+        session: &Arc<FetchSession>,
         position: &ReplicaPosition,
         slice: &Slice,
         log: &Log,
     ) -> bool {
         let Some(last_epoch) = log.epoch_of(slice.next - 1) else { return false };
         let state = &mut *self.state.lock();
-        if !state.has_in_sync(session.node()) {
+        if !state.is_in_isr(session.node()) {
             return false;
         }
-        let found = state.attached.iter_mut().find(|it| Arc::ptr_eq(&it.session, session));
-        let Some(follower) = found.filter(|it| it.position == *position) else { return false };
+        let session_follower =
+            state.followers.iter_mut().find(|follower| Arc::ptr_eq(&follower.session, session));
+        let Some(follower) = session_follower.filter(|follower| follower.position == *position)
+        else {
+            return false;
+        };
 
         follower.sent_bytes += slice.len();
+        // Simulations may use the tiny window, so that a light load fills it.
         if follower.sent_bytes > env::scheduler::limit(WINDOW_BYTES, 1 << 10) {
             return false;
         }
         follower.position.offset = slice.next;
         follower.position.last_epoch = last_epoch;
 
-        // An append that this misses finds the follower waiting: it takes the lock after the record is in the log.
+        // An append that this misses finds the follower marked as caught up, and notifies it: it takes the lock after the record is in the log.
         follower.is_waiting =
-            self.log.load().as_ref().is_some_and(|open| open.log_end() <= slice.next);
+            self.log.load().as_ref().is_some_and(|open_log| open_log.log_end() <= slice.next);
         if !follower.is_waiting {
             session.add_due(self);
             return true;
@@ -62,25 +67,30 @@ impl Partition {
 
         let high_watermark = state.replica.high_watermark();
         if follower.told != (LeaderOffsets { high_watermark, log_start: log.log_start() }) {
-            follower.note_offsets(state.is_read_elsewhere);
+            follower.queue_offset_update(state.offset_update_timing);
         }
         true
     }
 
-    /// Counts the acknowledgement of a follower, which may move the high watermark. Ignores an outdated one.
-    pub(crate) fn count_ack(self: &Arc<Partition>, session: &Arc<Session>, ack: Ack) {
+    /// Records on the leader that a follower has stored streamed batches, which may move the high watermark, and reopens its send window. Ignores an acknowledgement that is outdated or exceeds what was sent.
+    pub(crate) fn handle_follower_ack(
+        self: &Arc<Partition>,
+        session: &Arc<FetchSession>,
+        ack: FollowerAck,
+    ) {
         let mut state = self.state.lock();
         let epoch = state.replica.epoch();
-        let mut followers = state.attached.iter_mut().enumerate();
-        let Some((index, follower)) = followers.find(|(_, it)| Arc::ptr_eq(&it.session, session))
+        let mut followers = state.followers.iter_mut().enumerate();
+        let Some((index, follower)) =
+            followers.find(|(_, follower)| Arc::ptr_eq(&follower.session, session))
         else {
             return;
         };
 
-        let sent = follower.position.offset;
+        let sent_end = follower.position.offset;
         let is_current =
             follower.position.serial == ack.serial && follower.position.leader_epoch == epoch;
-        if !is_current || ack.held <= follower.held || ack.held > sent {
+        if !is_current || ack.held <= follower.held || ack.held > sent_end {
             return;
         }
 
@@ -88,22 +98,23 @@ impl Partition {
         follower.position.log_start = ack.log_start;
         follower.sent_bytes = 0;
 
-        let moved = self.count_held(&mut state, index, sent);
-        let woken = self.publish(&mut state, moved);
-        self.review(&mut state);
+        let new_high_watermark = self.record_follower_progress(&mut state, index, sent_end);
+        let wakeups = self.publish_high_watermark(&mut state, new_high_watermark);
+        self.schedule_isr_checks(&mut state);
         drop(state);
-        woken.wake();
+        wakeups.wake();
     }
 
-    /// What this follower holds of the batches up to `position`. `None` if it has to report its position instead.
-    pub(crate) fn ack(&self, position: &ReplicaPosition) -> Option<Ack> {
+    /// This follower's acknowledgement for the batches that it has received up to `position`: how many of them it has stored. `None` if the log is closed, has changed or has failed, so that the follower has to report a new fetch position instead.
+    pub(crate) fn build_ack(&self, position: &ReplicaPosition) -> Option<FollowerAck> {
         let log = self.open_log()?;
-        let ends = ends_of(&log);
+        let ends = log_ends_of(&log);
 
         // The epoch is read last. In a later one, the log may have other records.
         let is_unchanged =
             ends.log_end == position.offset && self.leader_epoch() == position.leader_epoch;
-        let ack = Ack { serial: position.serial, held: ends.held, log_start: log.log_start() };
+        let ack =
+            FollowerAck { serial: position.serial, held: ends.held, log_start: log.log_start() };
         (is_unchanged && self.fenced().is_none()).then_some(ack)
     }
 }

@@ -1,31 +1,33 @@
-//! The task that copies all partitions of one leader. It connects again whenever the connection ends.
+//! The task that fetches all partitions of one leader. It connects again whenever the connection ends.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use metadata::NodeId;
 
-use super::copies::FollowedPartitions;
+use super::followed::FollowedPartitions;
 use super::network::Network;
-use crate::partition::context::{Context, Inbox};
+use crate::partition::context::{Context, WorkQueue};
 
 /// Waits between attempts to connect. The first attempt after a loss follows at once.
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
-/// Copies partitions from one leader.
+/// Fetches partitions from one leader.
 pub(super) struct Fetcher {
     leader: NodeId,
-    pub inbox: Arc<Inbox>,
+    #[deprecated = "RN:pub:4110903:inbox:work_queue"]
+    pub inbox: Arc<WorkQueue>,
     pub context: Arc<Context>,
     pub network: Arc<dyn Network>,
-    /// An answer of the leader resets it.
+    /// A response of the leader resets it.
     pub backoff: Duration,
 }
 
-/// The address and the broker epoch of a connection to the leader. The connection ends when one of them changes.
-pub(super) struct Route {
+/// The leader's address and this node's broker epoch, with which a connection was made. The connection ends when one of them changes.
+pub(super) struct ConnectionParams {
     pub address: String,
+    #[deprecated = "RN:pub:9615467:node_epoch:local_broker_epoch"]
     pub node_epoch: i64,
 }
 
@@ -33,28 +35,28 @@ impl Fetcher {
     pub fn new(leader: NodeId, context: Arc<Context>, network: Arc<dyn Network>) -> Fetcher {
         Fetcher {
             leader,
-            inbox: context.fetcher(leader),
+            inbox: context.fetcher_queue(leader),
             context,
             network,
             backoff: Duration::ZERO,
         }
     }
 
-    /// Copies from the leader while any partition follows it, and reconnects with a backoff. Runs until aborted.
+    /// Fetches from the leader while any partition follows it, and reconnects with a backoff. Runs until aborted.
     pub async fn run(mut self) {
-        let mut copies = FollowedPartitions::new(self.leader, self.context.clone());
+        let mut partitions = FollowedPartitions::new(self.leader, self.context.clone());
         loop {
-            copies.notice(self.inbox.take());
-            let Some(route) = self.route().filter(|_| !copies.is_empty()) else {
+            partitions.notice(self.inbox.take());
+            let Some(params) = self.connection_params().filter(|_| !partitions.is_empty()) else {
                 self.inbox.woken().await;
                 continue;
             };
 
-            if let Err(error) = self.stream(&route, &mut copies).await {
+            if let Err(error) = self.run_stream(&params, &mut partitions).await {
                 tracing::debug!(leader = %self.leader, %error, "copying was interrupted");
             }
 
-            // The metadata may say that the leader is back, or elsewhere.
+            // A wakeup ends the backoff: the metadata may say that the leader is back, or has a new address.
             self.backoff = match env::clock::timeout(self.backoff, self.inbox.woken()).await {
                 Some(()) => Duration::ZERO,
                 None => env::doubled(self.backoff, BACKOFF_MAX, 1).max(BACKOFF_MIN),
@@ -63,17 +65,17 @@ impl Fetcher {
     }
 
     /// How to connect to the leader now. `None` if its address is unknown, or this node is not registered yet.
-    fn route(&self) -> Option<Route> {
-        Some(Route {
+    fn connection_params(&self) -> Option<ConnectionParams> {
+        Some(ConnectionParams {
             address: self.context.address_of(self.leader)?,
-            node_epoch: Some(self.context.own_epoch()).filter(|epoch| *epoch >= 0)?,
+            node_epoch: Some(self.context.local_broker_epoch()).filter(|epoch| *epoch >= 0)?,
         })
     }
 
-    /// Whether a connection that was made with `route` is still the right one.
-    pub fn is_current(&self, route: &Route) -> bool {
+    /// Whether a connection that was made with `params` is still the right one.
+    pub fn is_current(&self, params: &ConnectionParams) -> bool {
         let nodes = self.context.nodes.load();
-        nodes.own_epoch == route.node_epoch
-            && nodes.peers.get(&self.leader).is_some_and(|peer| peer.address == route.address)
+        nodes.own_epoch == params.node_epoch
+            && nodes.peers.get(&self.leader).is_some_and(|peer| peer.address == params.address)
     }
 }

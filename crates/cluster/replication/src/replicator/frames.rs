@@ -1,7 +1,6 @@
 //! The messages of a stream between a leader and a follower.
 //!
-//! Each frame has a length of four bytes, and then a message in postcard's encoding. The batches of an answer follow its
-//! message as they are. Fields are encoded by position, so a change needs a new [`OPEN_STREAM`].
+//! Each frame has a length of four bytes, and then a message in postcard's encoding. The batches of a response follow its message as they are. Fields are encoded by position, so a change needs a new [`OPEN_STREAM`].
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;
@@ -12,13 +11,13 @@ use records::{LeaderEpoch, Offset};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::partition::session::{AnswerFault, AnswerPart};
-use crate::partition::window::Ack;
+use crate::partition::response::{AnswerFault, AnswerPart};
+use crate::partition::window::FollowerAck;
 
 /// Begins the message with which a follower turns a connection into a stream.
 pub const OPEN_STREAM: &[u8] = b"\xff\xffstream1";
-/// The leader answers at least so often. That also brings the high watermarks of idle partitions.
-pub(super) const HEARTBEAT: Duration = Duration::from_millis(500);
+/// The leader responds at least so often. That also brings the high watermarks of idle partitions.
+pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 
 const LEN_BYTES: usize = 4;
 
@@ -26,30 +25,31 @@ const LEN_BYTES: usize = 4;
 #[derive(Serialize, Deserialize)]
 pub(super) struct Hello {
     pub node: i32,
+    #[deprecated = "RN:pub:4542034:node_epoch:broker_epoch"]
     pub node_epoch: i64,
 }
 
 /// What a follower sends. The leader applies the fields in this order.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Report {
+pub(super) struct FollowerReport {
     pub acks: Vec<PartitionAck>,
     pub forgotten: Vec<(Uuid, i32)>,
-    pub positions: Vec<Position>,
+    pub positions: Vec<WirePosition>,
 }
 
-/// An [`Ack`].
+/// An [`FollowerAck`].
 #[derive(Serialize, Deserialize)]
 pub(super) struct PartitionAck {
     pub topic: Uuid,
     pub partition: i32,
     serial: u64,
-    held: i64,
+    stored_end: i64,
     log_start: i64,
 }
 
 /// A [`ReplicaPosition`].
 #[derive(Serialize, Deserialize)]
-pub(super) struct Position {
+pub(super) struct WirePosition {
     topic: Uuid,
     partition: i32,
     serial: u64,
@@ -62,11 +62,11 @@ pub(super) struct Position {
 
 /// An [`AnswerPart`] without its batches, as it is encoded. A leader's message is a list of these.
 #[derive(Serialize, Deserialize)]
-struct PartHeader {
+struct PartitionHeader {
     topic: Uuid,
     partition: i32,
     serial: u64,
-    from: i64,
+    fetch_offset: i64,
     outcome: Result<BatchesHeader, AnswerFault>,
 }
 
@@ -75,16 +75,18 @@ struct BatchesHeader {
     high_watermark: i64,
     log_start: i64,
     diverging: Option<(i32, i64)>,
-    continues: bool,
+    streams_more: bool,
     len: usize,
 }
 
-/// What a stream says about a part, beyond what Fetch does.
+/// What a stream says about a partition's response, beyond what Fetch does.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct StreamPosition {
     pub serial: u64,
     /// The follower's log has to end here. The batches alone could not show that, because compaction leaves gaps.
+    #[deprecated = "RN:pub:3174742:from:fetch_offset"]
     pub from: Offset,
+    #[deprecated = "RN:pub:3015530:continues:streams_more"]
     pub continues: bool,
 }
 
@@ -94,35 +96,41 @@ impl Hello {
     }
 }
 
-impl Report {
+impl FollowerReport {
     pub fn encode(&self) -> io::Result<Vec<u8>> {
-        encode(self, 0)
+        encode_frame(self, 0)
     }
 
-    pub fn decode(frame: &[u8]) -> io::Result<Report> {
+    pub fn decode(frame: &[u8]) -> io::Result<FollowerReport> {
         postcard::from_bytes(frame).map_err(io::Error::other)
     }
 }
 
 impl PartitionAck {
-    pub fn new(position: &ReplicaPosition, ack: Ack) -> PartitionAck {
+    pub fn new(position: &ReplicaPosition, ack: FollowerAck) -> PartitionAck {
         PartitionAck {
             topic: position.topic_id,
             partition: position.partition,
             serial: ack.serial,
-            held: ack.held.0,
+            stored_end: ack.held.0,
             log_start: ack.log_start.0,
         }
     }
 
-    pub fn ack(&self) -> Ack {
-        Ack { serial: self.serial, held: Offset(self.held), log_start: Offset(self.log_start) }
+    #[deprecated = "RN:pub:5794161:ack:to_follower_ack"]
+    pub fn ack(&self) -> FollowerAck {
+        FollowerAck {
+            serial: self.serial,
+            held: Offset(self.stored_end),
+            log_start: Offset(self.log_start),
+        }
     }
 }
 
-impl Position {
-    pub fn of(position: &ReplicaPosition) -> Position {
-        Position {
+impl WirePosition {
+    #[deprecated = "RN:pub:3949638:of:from_replica_position"]
+    pub fn of(position: &ReplicaPosition) -> WirePosition {
+        WirePosition {
             topic: position.topic_id,
             partition: position.partition,
             serial: position.serial,
@@ -148,52 +156,56 @@ impl Position {
     }
 }
 
-impl PartHeader {
-    /// The header that precedes one partition's batches in an answer to a follower.
-    fn of(AnswerPart { position, outcome }: &AnswerPart) -> PartHeader {
-        let outcome = outcome.as_ref().map_err(|fault| *fault).map(|records| BatchesHeader {
+impl PartitionHeader {
+    /// The header that precedes one partition's batches in a response to a follower.
+    fn from_response(AnswerPart { position, outcome }: &AnswerPart) -> PartitionHeader {
+        let outcome = outcome.as_ref().map_err(|error| *error).map(|records| BatchesHeader {
             high_watermark: records.high_watermark.0,
             log_start: records.log_start.0,
             diverging: records.diverging.map(|(epoch, end)| (epoch.0, end.0)),
-            continues: records.continues,
+            streams_more: records.continues,
             len: records.slice.len(),
         });
-        PartHeader {
+        PartitionHeader {
             topic: position.topic_id,
             partition: position.partition,
             serial: position.serial,
-            from: position.offset.0,
+            fetch_offset: position.offset.0,
             outcome,
         }
     }
 }
 
-/// The frame of an answer, up to its batches.
-pub fn answer_head(parts: &[AnswerPart]) -> io::Result<Vec<u8>> {
-    let heads = Vec::from_iter(parts.iter().map(PartHeader::of));
-    encode(&heads, heads.iter().flat_map(|head| &head.outcome).map(|batches| batches.len).sum())
+/// Encodes the frame of a response to a follower, up to its batches.
+#[deprecated = "RN:pub:8821061:answer_head:encode_response_header"]
+pub fn answer_head(responses: &[AnswerPart]) -> io::Result<Vec<u8>> {
+    let headers = Vec::from_iter(responses.iter().map(PartitionHeader::from_response));
+    encode_frame(
+        &headers,
+        headers.iter().flat_map(|header| &header.outcome).map(|batches| batches.len).sum(),
+    )
 }
 
 /// Encodes a frame up to the end of `message`. Its length includes the `following_bytes` that the caller sends after it.
-fn encode(message: &impl Serialize, following_bytes: usize) -> io::Result<Vec<u8>> {
+fn encode_frame(message: &impl Serialize, following_bytes: usize) -> io::Result<Vec<u8>> {
     let mut frame = Vec::with_capacity(256);
     frame.extend([0; LEN_BYTES]);
     let mut frame = postcard::to_extend(message, frame).map_err(io::Error::other)?;
 
     let len = u32::try_from(frame.len() - LEN_BYTES + following_bytes).map_err(io::Error::other)?;
-    if let Some(field) = frame.first_chunk_mut() {
-        *field = len.to_be_bytes();
+    if let Some(length_prefix) = frame.first_chunk_mut() {
+        *length_prefix = len.to_be_bytes();
     }
     Ok(frame)
 }
 
-/// Decodes the frame of an answer into its parts. Their batches are slices of `frame`, and are not copied.
-pub(super) fn decode_answer(frame: &Bytes) -> io::Result<Vec<(ReplicaPart, StreamPosition)>> {
-    let (heads, mut rest) =
-        postcard::take_from_bytes::<Vec<PartHeader>>(frame).map_err(io::Error::other)?;
-    let decode = |head: PartHeader| {
-        let continues = head.outcome.as_ref().is_ok_and(|batches| batches.continues);
-        let outcome = match head.outcome {
+/// Decodes a leader's response frame into one response for each partition. Their batches are slices of `frame`, and are not copied.
+pub(super) fn decode_response(frame: &Bytes) -> io::Result<Vec<(ReplicaPart, StreamPosition)>> {
+    let (headers, mut rest) =
+        postcard::take_from_bytes::<Vec<PartitionHeader>>(frame).map_err(io::Error::other)?;
+    let decode = |header: PartitionHeader| {
+        let streams_more = header.outcome.as_ref().is_ok_and(|batches| batches.streams_more);
+        let outcome = match header.outcome {
             Ok(batches) => Ok(ReplicaRecords {
                 high_watermark: Offset(batches.high_watermark),
                 log_start: Offset(batches.log_start),
@@ -203,6 +215,7 @@ pub(super) fn decode_answer(frame: &Bytes) -> io::Result<Vec<(ReplicaPart, Strea
             }),
             Err(AnswerFault::OutOfRange) => Err(ReplicaFault::OutOfRange),
             Err(AnswerFault::Storage) => Err(ReplicaFault::Storage),
+            // All of these mean that one of the two nodes has stale metadata, and the follower retries.
             Err(
                 AnswerFault::UnknownPartition
                 | AnswerFault::NotLeader
@@ -211,10 +224,17 @@ pub(super) fn decode_answer(frame: &Bytes) -> io::Result<Vec<(ReplicaPart, Strea
             ) => Err(ReplicaFault::NotLeader),
         };
 
-        let streamed = StreamPosition { serial: head.serial, from: Offset(head.from), continues };
-        Ok((ReplicaPart { topic_id: head.topic, partition: head.partition, outcome }, streamed))
+        let stream_position = StreamPosition {
+            serial: header.serial,
+            from: Offset(header.fetch_offset),
+            continues: streams_more,
+        };
+        Ok((
+            ReplicaPart { topic_id: header.topic, partition: header.partition, outcome },
+            stream_position,
+        ))
     };
-    heads.into_iter().map(decode).collect()
+    headers.into_iter().map(decode).collect()
 }
 
 #[cfg(test)]
@@ -227,27 +247,28 @@ mod tests {
             high_watermark: 3,
             log_start: 1,
             diverging: None,
-            continues: true,
+            streams_more: true,
             len: 5,
         };
-        let head = PartHeader {
+        let header = PartitionHeader {
             topic: Uuid::max(),
             partition: 2,
             serial: 9,
-            from: 4,
+            fetch_offset: 4,
             outcome: Ok(batches),
         };
-        let frame = Bytes::from([&encode(&vec![head], 5).unwrap()[LEN_BYTES..], b"batch"].concat());
-        let (part, _) = decode_answer(&frame).unwrap().remove(0);
+        let frame =
+            Bytes::from([&encode_frame(&vec![header], 5).unwrap()[LEN_BYTES..], b"batch"].concat());
+        let (part, _) = decode_response(&frame).unwrap().remove(0);
         assert_eq!(part.outcome.unwrap().batches, "batch");
 
         for at in 0..frame.len() {
-            assert!(decode_answer(&frame.slice(..at)).is_err(), "cut at {at}");
+            assert!(decode_response(&frame.slice(..at)).is_err(), "cut at {at}");
             for byte in 0..=u8::MAX {
                 let mut changed = frame.to_vec();
                 changed[at] = byte;
-                _ = Report::decode(&changed);
-                _ = decode_answer(&changed.into());
+                _ = FollowerReport::decode(&changed);
+                _ = decode_response(&changed.into());
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Wanted changes of in-sync sets, and replicas that fall behind.
+//! ISR changes to propose to the controller, and replicas that fall behind.
 //!
 //! A partition is watched while one of its replicas is behind or out of sync. One timer checks all watched
 //! partitions, and exists only while there are any.
@@ -16,44 +16,43 @@ use super::Replicator;
 use crate::partition::{Partition, PartitionId};
 
 /// How often watched partitions are checked.
-const CHECK_EACH: Duration = Duration::from_secs(1);
+const LAG_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long to wait before a change is asked for again.
+/// How long to wait before an ISR change is proposed again.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// A partition is stuck if records wait so long while its high watermark does not move.
 const STUCK_AFTER: Duration = Duration::from_secs(5);
 
-/// Partitions that want another in-sync set.
+/// Partitions that need another ISR.
 #[derive(Debug, Default)]
-pub(super) struct Changes {
-    lists: Mutex<Lists>,
+pub(super) struct IsrChanges {
+    lists: Mutex<IsrChangeLists>,
 }
 
 #[derive(Debug, Default)]
-struct Lists {
-    /// The partitions of the last requested changes. An update of a partition does not remove it, because that update need not be
-    /// the answer to the change.
-    asked: HashMap<(TopicId, i32), Weak<Partition>>,
-    /// Partitions to ask about again. A task reviews them after a moment.
-    later: Vec<Arc<Partition>>,
+struct IsrChangeLists {
+    /// The partitions of the last proposed changes. An update of a partition does not remove it, because that update need not be the result of the change.
+    in_flight: HashMap<(TopicId, i32), Weak<Partition>>,
+    /// Partitions whose ISR a task checks again after a moment.
+    awaiting_retry: Vec<Arc<Partition>>,
 }
 
 /// Partitions with replicas that are behind.
 #[derive(Debug, Default)]
 pub(super) struct WatchedPartitions {
     /// Held during a check. No partition takes it.
-    partitions: Mutex<Vec<Progress>>,
+    partitions: Mutex<Vec<CommitProgress>>,
     /// As of the last check.
     stuck: Mutex<Vec<PartitionId>>,
 }
 
 /// A watched partition, and when its high watermark last moved.
 #[derive(Debug)]
-struct Progress {
+struct CommitProgress {
     partition: Arc<Partition>,
     high_watermark: Offset,
     /// When the high watermark last moved, or no record waited for it.
-    at: Duration,
+    last_progress_at: Duration,
 }
 
 impl WatchedPartitions {
@@ -62,29 +61,28 @@ impl WatchedPartitions {
     }
 }
 
-impl Progress {
+impl CommitProgress {
     fn update(&mut self, now: Duration) {
         let high_watermark = self.partition.high_watermark();
-        if high_watermark != self.high_watermark || !self.partition.has_waiting_records() {
+        if high_watermark != self.high_watermark || !self.partition.has_uncommitted_records() {
             self.high_watermark = high_watermark;
-            self.at = now;
+            self.last_progress_at = now;
         }
     }
 }
 
 impl Replicator {
-    /// Waits until leaders on this node want other in-sync sets, and takes the changes, for
-    /// `Operation::AlterPartitions`. Each change has to be followed by an update of its partition or by
-    /// [`Replicator::change_failed`], which has to come before the next call.
+    /// Waits until leaders on this node need other ISRs, and takes the changes to propose to the controller (AlterPartition). Each change has to be followed by new metadata for its partition or by [`Replicator::on_isr_change_failed`], which has to come before the next call.
+    #[deprecated = "RN:pub:1274577:wanted_changes:next_isr_changes"]
     pub async fn wanted_changes(&self) -> Vec<IsrChange> {
-        self.changes.lists.lock().asked = HashMap::new();
+        self.isr_changes.lists.lock().in_flight = HashMap::new();
         loop {
             let mut changes = Vec::new();
-            for partition in self.context.changes.take() {
-                if let Some(change) = partition.take_change() {
+            for partition in self.context.isr_change_queue.take() {
+                if let Some(change) = partition.take_isr_change() {
                     let key = (change.topic, change.partition);
-                    let asked = Arc::downgrade(&partition);
-                    self.changes.lists.lock().asked.insert(key, asked);
+                    let weak_partition = Arc::downgrade(&partition);
+                    self.isr_changes.lists.lock().in_flight.insert(key, weak_partition);
                     changes.push(change);
                 }
             }
@@ -92,36 +90,43 @@ impl Replicator {
             if !changes.is_empty() {
                 return changes;
             }
-            self.context.changes.woken().await;
+            self.context.isr_change_queue.woken().await;
         }
     }
 
-    /// A change was refused, or not answered (`None`). If it is still wanted, it comes again after a
-    /// moment. A change that was not answered may have been made: its replicas count until it is decided.
-    pub fn change_failed(self: &Arc<Self>, change: &IsrChange, refusal: Option<&Refusal>) {
+    /// Handles an ISR change that the controller rejected, or did not respond to (`None`). If it is still needed, it is proposed again after a moment. An unanswered change may have been made, so the high watermark waits for its replicas until it is decided.
+    #[deprecated = "RN:pub:6979495:change_failed:on_isr_change_failed"]
+    pub fn change_failed(self: &Arc<Self>, change: &IsrChange, error: Option<&Refusal>) {
         let key = (change.topic, change.partition);
-        let partition = self.changes.lists.lock().asked.remove(&key).and_then(|it| it.upgrade());
-        if let Some(partition) = partition
-            && partition.note_failed_change(change, refusal)
-        {
-            self.want_change_later(partition);
+        let partition = self
+            .isr_changes
+            .lists
+            .lock()
+            .in_flight
+            .remove(&key)
+            .and_then(|partition| partition.upgrade());
+        let Some(partition) = partition else { return };
+        let should_retry = partition.on_isr_change_failed(change, error);
+        if should_retry {
+            self.schedule_isr_retry(partition);
         }
     }
 
-    /// Reviews the partition's in-sync set again after [`RETRY_AFTER`]. One task serves all partitions that are added meanwhile.
-    fn want_change_later(self: &Arc<Self>, partition: Arc<Partition>) {
+    /// Checks the partition's ISR again after [`RETRY_AFTER`]. One task serves all partitions that are added meanwhile.
+    fn schedule_isr_retry(self: &Arc<Self>, partition: Arc<Partition>) {
         let is_first = {
-            let mut lists = self.changes.lists.lock();
-            lists.later.push(partition);
-            lists.later.len() == 1
+            let mut lists = self.isr_changes.lists.lock();
+            lists.awaiting_retry.push(partition);
+            lists.awaiting_retry.len() == 1
         };
         if is_first {
             let replicator = self.clone();
             self.context.env.supervisor.spawn(async move {
                 env::clock::sleep(RETRY_AFTER).await;
-                let later = std::mem::take(&mut replicator.changes.lists.lock().later);
-                for partition in &later {
-                    partition.review_in_sync();
+                let partitions =
+                    std::mem::take(&mut replicator.isr_changes.lists.lock().awaiting_retry);
+                for partition in &partitions {
+                    partition.recheck_isr();
                 }
             });
         }
@@ -133,35 +138,39 @@ impl Replicator {
         self.watched.stuck.lock().clone()
     }
 
-    /// Checks partitions for replicas that fall behind, while there are any.
-    pub(super) async fn watch(self: Arc<Self>) {
+    /// Periodically checks the watched partitions for lagging followers, and sleeps while there are none. Runs until aborted.
+    pub(super) async fn run_lag_checks(self: Arc<Self>) {
         loop {
             if self.watched.partitions.lock().is_empty() {
-                self.context.to_watch.woken().await;
+                self.context.lag_watch_queue.woken().await;
             }
-            env::clock::sleep(CHECK_EACH).await;
-            self.check_watched();
+            env::clock::sleep(LAG_CHECK_INTERVAL).await;
+            self.check_watched_partitions();
         }
     }
 
-    /// Checks all watched partitions, and forgets those whose replicas are all in sync.
-    pub(super) fn check_watched(&self) {
+    /// Checks the watched partitions for lagging followers, and stops watching those that have caught up. Also updates the list of stuck partitions, whose high watermark does not move, and warns when the first one appears.
+    pub(super) fn check_watched_partitions(&self) {
         let now = self.context.env.clock.monotonic();
-        let lag_max = Duration::from_millis(self.lag_max_ms.load(Ordering::Relaxed));
+        let max_lag = Duration::from_millis(self.max_lag_ms.load(Ordering::Relaxed));
         let mut watched = self.watched.partitions.lock();
-        let begin = |partition| Progress { partition, high_watermark: Offset::ZERO, at: now };
-        watched.extend(self.context.to_watch.take().into_iter().map(begin));
+        let start_watching = |partition| CommitProgress {
+            partition,
+            high_watermark: Offset::ZERO,
+            last_progress_at: now,
+        };
+        watched.extend(self.context.lag_watch_queue.take().into_iter().map(start_watching));
 
-        watched.retain(|it| it.partition.check(now, lag_max));
+        watched.retain(|entry| entry.partition.check_follower_lag(now, max_lag));
         for entry in watched.iter_mut() {
             entry.update(now);
         }
 
-        let stuck = watched.iter().filter(|it| now >= it.at + STUCK_AFTER);
-        let stuck = Vec::from_iter(stuck.map(|it| it.partition.id().clone()));
+        let stuck = watched.iter().filter(|entry| now >= entry.last_progress_at + STUCK_AFTER);
+        let stuck = Vec::from_iter(stuck.map(|entry| entry.partition.id().clone()));
 
-        let before = std::mem::replace(&mut *self.watched.stuck.lock(), stuck.clone());
-        if before.is_empty()
+        let previously_stuck = std::mem::replace(&mut *self.watched.stuck.lock(), stuck.clone());
+        if previously_stuck.is_empty()
             && let Some(first) = stuck.first()
         {
             tracing::warn!(

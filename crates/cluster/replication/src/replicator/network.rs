@@ -19,23 +19,23 @@ pub(crate) trait Network: Debug + Send + Sync {
 
 /// Ordinary connections to the listener for nodes.
 #[derive(Debug)]
-pub(super) struct Connections {
+pub(super) struct NodeConnector {
     env: Env,
     client_id: String,
 }
 
-impl Connections {
-    pub fn new(env: Env, node: NodeId) -> Connections {
-        Connections { env, client_id: format!("walser-replica-{node}") }
+impl NodeConnector {
+    pub fn new(env: Env, node: NodeId) -> NodeConnector {
+        NodeConnector { env, client_id: format!("walser-replica-{node}") }
     }
 }
 
-impl Network for Connections {
+impl Network for NodeConnector {
     fn open_stream(&self, address: String, hello: Vec<u8>) -> BoxFuture<'_, io::Result<Stream>> {
         Box::pin(async move {
-            let opening = client::open_node_stream(&self.env.net, &address, &self.client_id, hello);
-            let opened = env::clock::timeout(CONNECT_TIMEOUT, opening).await;
-            opened.ok_or(io::ErrorKind::TimedOut)?.map_err(io::Error::other)
+            let connect = client::open_node_stream(&self.env.net, &address, &self.client_id, hello);
+            let result = env::clock::timeout(CONNECT_TIMEOUT, connect).await;
+            result.ok_or(io::ErrorKind::TimedOut)?.map_err(io::Error::other)
         })
     }
 }

@@ -1,4 +1,4 @@
-//! The leader's end of a stream. The caller owns the socket and sends the answers, because it can send from files.
+//! The leader's end of a stream. The caller owns the socket and sends the responses, because it can send from files.
 
 use std::convert::Infallible;
 use std::io::{self, ErrorKind};
@@ -11,13 +11,14 @@ use metadata::{NodeId, TopicId};
 use tokio::sync::Notify;
 
 use super::Replicator;
-use super::frames::{HEARTBEAT, Hello, Position, Report};
+use super::frames::{FollowerReport, HEARTBEAT_INTERVAL, Hello, WirePosition};
 use crate::partition::context::Context;
-use crate::partition::session::{AnswerPart, Find, Session};
+use crate::partition::response::AnswerPart;
+use crate::partition::session::{FetchSession, Find};
 use link::FrameReader;
 
-/// Soft limit for an answer. New records wait behind one that a follower needs to catch up.
-const ANSWER_BYTES_MAX: usize = 2 << 20;
+/// Soft limit for a response. New records wait behind one that a follower needs to catch up.
+const RESPONSE_BYTES_MAX: usize = 2 << 20;
 /// Enough for the positions of a million partitions.
 const REPORT_BYTES_MAX: usize = 64 << 20;
 
@@ -25,47 +26,51 @@ const REPORT_BYTES_MAX: usize = 64 << 20;
 #[derive(Debug)]
 pub struct FollowerStream {
     context: Arc<Context>,
-    session: Arc<Session>,
+    session: Arc<FetchSession>,
     heartbeat: Notify,
 }
 
 /// Reads what the follower of a stream sends.
+#[deprecated = "RN:pub:6850658:Reports:ReportReader"]
 pub struct Reports<'a> {
     stream: &'a FollowerStream,
     frames: FrameReader,
-    beat: Timer,
+    heartbeat_timer: Timer,
 }
 
 impl Replicator {
-    /// Takes the bytes after [`OPEN_STREAM`](super::OPEN_STREAM). Returns `None` unless they name a current process of the cluster.
+    /// Opens a fetch session for the follower that sent `hello`, the bytes after [`OPEN_STREAM`](super::OPEN_STREAM). Returns `None` if they are malformed, name an unknown node, or have a stale broker epoch.
     #[must_use]
     pub fn accept_stream(&self, hello: &[u8]) -> Option<FollowerStream> {
-        let Hello { node, node_epoch } = postcard::from_bytes(hello).ok()?;
-        if self.context.epoch_of(NodeId(node))? > node_epoch {
+        let Hello { node, node_epoch: broker_epoch } = postcard::from_bytes(hello).ok()?;
+        if self.context.broker_epoch_of(NodeId(node))? > broker_epoch {
             return None;
         }
 
-        let session = self.sessions.begin(Session::new(NodeId(node), node_epoch))?;
+        let session = self.sessions.begin(FetchSession::new(NodeId(node), broker_epoch))?;
         Some(FollowerStream { context: self.context.clone(), session, heartbeat: Notify::new() })
     }
 }
 
 impl FollowerStream {
-    /// The reader of the follower's reports. The caller has to poll it, also while it waits for an answer or sends one.
+    /// The reader of the follower's fetch positions and acknowledgements. The caller has to poll it, also while it waits for a response or sends one.
     #[must_use]
+    #[deprecated = "RN:pub:4366011:reports:report_reader"]
     pub fn reports(&self) -> Reports<'_> {
         Reports {
             stream: self,
             frames: FrameReader::up_to(REPORT_BYTES_MAX),
-            beat: Timer::at(Deadline::after(HEARTBEAT)),
+            heartbeat_timer: Timer::at(Deadline::after(HEARTBEAT_INTERVAL)),
         }
     }
 
-    /// Waits for the next answer. The caller sends its [`answer_head`](super::answer_head), and then the batches of all parts.
-    pub async fn next_answer(&self, find: Find<'_>) -> io::Result<Vec<AnswerPart>> {
-        let end = self.heartbeat.notified();
-        let parts = self.session.answer(&self.context, ANSWER_BYTES_MAX, end, find).await;
-        Ok(parts.ok_or(ErrorKind::ConnectionAborted)?)
+    /// Waits for the next response to the follower. The caller sends its [header](super::encode_response_header), and then the batches of all partitions.
+    #[deprecated = "RN:pub:252068:next_answer:next_response"]
+    pub async fn next_answer(&self, find_partition: Find<'_>) -> io::Result<Vec<AnswerPart>> {
+        let deadline = self.heartbeat.notified();
+        let responses =
+            self.session.answer(&self.context, RESPONSE_BYTES_MAX, deadline, find_partition).await;
+        Ok(responses.ok_or(ErrorKind::ConnectionAborted)?)
     }
 }
 
@@ -76,32 +81,33 @@ impl Drop for FollowerStream {
 }
 
 impl Reports<'_> {
-    /// Applies all reports that have arrived. It is ready only when the stream has ended.
+    /// Applies all acknowledgements and fetch positions that have arrived from the follower, and drives the heartbeat, which makes the leader respond even without new records. It is ready only when the stream has ended.
     pub fn poll(
         &mut self,
         context: &mut task::Context<'_>,
         socket: &mut Stream,
-        find: Find<'_>,
+        find_partition: Find<'_>,
     ) -> Poll<io::Result<Infallible>> {
         let session = &self.stream.session;
-        while self.beat.poll(context).is_ready() {
+        while self.heartbeat_timer.poll(context).is_ready() {
             if session.is_over() {
                 return Poll::Ready(Err(ErrorKind::ConnectionAborted.into()));
             }
-            self.beat.set(Deadline::after(HEARTBEAT));
+            self.heartbeat_timer.set(Deadline::after(HEARTBEAT_INTERVAL));
             self.stream.heartbeat.notify_one();
         }
 
         loop {
-            let report = Report::decode(&ready!(self.frames.poll_next(context, socket))?)?;
-            for acknowledged in &report.acks {
-                if let Some(partition) = find(TopicId(acknowledged.topic), acknowledged.partition) {
-                    partition.count_ack(session, acknowledged.ack());
+            let report = FollowerReport::decode(&ready!(self.frames.poll_next(context, socket))?)?;
+            for ack in &report.acks {
+                if let Some(partition) = find_partition(TopicId(ack.topic), ack.partition) {
+                    partition.handle_follower_ack(session, ack.ack());
                 }
             }
 
-            let positions = report.positions.iter().map(Position::to_replica_position).collect();
-            session.update(&report.forgotten, positions, find);
+            let positions =
+                report.positions.iter().map(WirePosition::to_replica_position).collect();
+            session.update(&report.forgotten, positions, find_partition);
         }
     }
 }

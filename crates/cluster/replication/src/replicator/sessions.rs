@@ -6,47 +6,50 @@ use std::sync::Arc;
 use metadata::NodeId;
 use parking_lot::Mutex;
 
-use crate::partition::session::Session;
+use crate::partition::session::FetchSession;
 
 /// The sessions by follower.
 #[derive(Debug, Default)]
-pub(super) struct Sessions(Mutex<HashMap<NodeId, Arc<Session>>>);
+pub(super) struct FetchSessions(Mutex<HashMap<NodeId, Arc<FetchSession>>>);
 
-impl Sessions {
-    /// Registers a follower's new session, and ends its previous one. Returns `None` if a newer process of that follower has a
-    /// session.
-    pub fn begin(&self, session: Arc<Session>) -> Option<Arc<Session>> {
+impl FetchSessions {
+    /// Registers a follower's new session, and closes its previous one. Returns `None` if the follower already has a session with a newer broker epoch.
+    #[deprecated = "RN:pub:3823807:begin:register"]
+    pub fn begin(&self, session: Arc<FetchSession>) -> Option<Arc<FetchSession>> {
         let mut sessions = self.0.lock();
         if sessions
             .get(&session.node())
-            .is_some_and(|known| known.node_epoch() > session.node_epoch())
+            .is_some_and(|existing| existing.node_epoch() > session.node_epoch())
         {
             return None;
         }
-        let before = sessions.insert(session.node(), session.clone());
+        let previous = sessions.insert(session.node(), session.clone());
         drop(sessions);
 
-        if let Some(before) = before {
-            before.end();
+        if let Some(previous) = previous {
+            previous.end();
         }
         Some(session)
     }
 
-    /// Ends the sessions of processes that were replaced, or whose node left the cluster.
-    pub fn end_older(&self, epoch_of: impl Fn(NodeId) -> Option<i64>) {
-        let mut ended = Vec::new();
+    /// Closes the sessions with a stale broker epoch, and those of nodes that left the cluster, for which `broker_epoch_of` returns `None`.
+    #[deprecated = "RN:pub:8492476:end_older:close_stale"]
+    pub fn end_older(&self, broker_epoch_of: impl Fn(NodeId) -> Option<i64>) {
+        let mut stale = Vec::new();
         self.0.lock().retain(|node, session| {
-            let stays = epoch_of(*node).is_some_and(|epoch| session.node_epoch() >= epoch);
-            if !stays {
-                ended.push(session.clone());
+            let is_current =
+                broker_epoch_of(*node).is_some_and(|epoch| session.node_epoch() >= epoch);
+            if !is_current {
+                stale.push(session.clone());
             }
-            stays
+            is_current
         });
-        for session in &ended {
+        for session in &stale {
             session.end();
         }
     }
 
+    #[deprecated = "RN:pub:1891498:end_all:close_all"]
     pub fn end_all(&self) {
         let sessions = std::mem::take(&mut *self.0.lock());
         for session in sessions.values() {

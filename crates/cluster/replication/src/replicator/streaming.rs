@@ -9,57 +9,59 @@ use env::net::Stream;
 use link::FrameReader;
 use tokio::io::AsyncWriteExt;
 
-use super::copies::{FollowedPartitions, RETRY_AFTER};
-use super::fetcher::{Fetcher, Route};
-use super::frames::{HEARTBEAT, Hello, Position, Report, decode_answer};
+use super::fetcher::{ConnectionParams, Fetcher};
+use super::followed::{FollowedPartitions, RETRY_AFTER};
+use super::frames::{FollowerReport, HEARTBEAT_INTERVAL, Hello, WirePosition, decode_response};
 
-/// A leader has failed if no answer is complete for so many heartbeats.
-const SILENT_BEATS_MAX: u32 = 12;
+/// A leader has failed if no response is complete for so many heartbeats.
+const MISSED_HEARTBEATS_MAX: u32 = 12;
 
 impl Fetcher {
-    /// Copies over one stream until it breaks, or until there is nothing to copy.
-    pub(super) async fn stream(
+    /// Connects to the leader, reports the fetch positions, and applies the responses that the leader streams back. Returns when no partition is left or `params` are out of date, and fails when the connection breaks or stays silent.
+    pub(super) async fn run_stream(
         &mut self,
-        route: &Route,
-        copies: &mut FollowedPartitions,
+        params: &ConnectionParams,
+        partitions: &mut FollowedPartitions,
     ) -> io::Result<()> {
-        let hello = Hello { node: self.context.node.0, node_epoch: route.node_epoch };
-        let mut socket = self.network.open_stream(route.address.clone(), hello.encode()?).await?;
+        let hello = Hello { node: self.context.node.0, node_epoch: params.node_epoch };
+        let mut socket = self.network.open_stream(params.address.clone(), hello.encode()?).await?;
         let mut frames = FrameReader::up_to(usize::MAX);
-        let mut beat = Timer::at(Deadline::after(HEARTBEAT));
-        let mut silent_beats = 0;
+        let mut heartbeat_timer = Timer::at(Deadline::after(HEARTBEAT_INTERVAL));
+        let mut missed_heartbeats = 0;
         let mut is_woken = true;
-        copies.report_all();
+        partitions.report_all();
 
-        while silent_beats < SILENT_BEATS_MAX {
-            copies.release_postponed();
-            let throttled_for = copies.release_throttled();
-            if std::mem::take(&mut is_woken) || copies.has_unreported() {
-                copies.notice(self.inbox.take());
-                if copies.is_empty() || !self.is_current(route) {
+        while missed_heartbeats < MISSED_HEARTBEATS_MAX {
+            partitions.release_postponed();
+            let throttle_delay = partitions.release_throttled();
+            let needs_report = is_woken || partitions.has_unreported();
+            is_woken = false;
+            if needs_report {
+                partitions.notice(self.inbox.take());
+                if partitions.is_empty() || !self.is_current(params) {
                     return Ok(());
                 }
-                report(&mut socket, copies).await?;
+                send_report(&mut socket, partitions).await?;
             }
 
-            let retry_after = copies.has_postponed().then_some(RETRY_AFTER);
-            let pause = throttled_for.into_iter().chain(retry_after).min();
+            let retry_after = partitions.has_postponed().then_some(RETRY_AFTER);
+            let pause = throttle_delay.into_iter().chain(retry_after).min();
             tokio::select! {
                 () = self.inbox.woken() => is_woken = true,
                 frame = poll_fn(|context| frames.poll_next(context, &mut socket)) => {
-                    // Answers that have arrived together share a commit.
-                    let mut parts = decode_answer(&frame?)?;
+                    // Responses that have arrived together share a sync.
+                    let mut responses = decode_response(&frame?)?;
                     while let Some(frame) = frames.take()? {
-                        parts.extend(decode_answer(&frame)?);
+                        responses.extend(decode_response(&frame)?);
                     }
-                    copies.apply_parts(parts).await;
+                    partitions.apply_parts(responses).await;
                     self.backoff = Duration::ZERO;
-                    silent_beats = 0;
+                    missed_heartbeats = 0;
                 }
-                () = poll_fn(|context| beat.poll(context)) => {
-                    beat.set(Deadline::after(HEARTBEAT));
-                    copies.flush_unacknowledged();
-                    silent_beats += 1;
+                () = poll_fn(|context| heartbeat_timer.poll(context)) => {
+                    heartbeat_timer.set(Deadline::after(HEARTBEAT_INTERVAL));
+                    partitions.flush_unacknowledged();
+                    missed_heartbeats += 1;
                     is_woken = true;
                 }
                 () = async { sleep(pause.unwrap_or_default()).await }, if pause.is_some() => {}
@@ -69,19 +71,19 @@ impl Fetcher {
     }
 }
 
-/// Sends the acknowledgements and positions that are due.
-async fn report(socket: &mut Stream, copies: &mut FollowedPartitions) -> io::Result<()> {
-    let acks = copies.take_acks();
-    let (positions, forgotten) = copies.take_positions().await;
+/// Sends the leader the pending acknowledgements, the new fetch positions, and the partitions that are no longer fetched, if there are any.
+async fn send_report(socket: &mut Stream, partitions: &mut FollowedPartitions) -> io::Result<()> {
+    let acks = partitions.take_acks();
+    let (positions, forgotten) = partitions.take_positions().await;
     if acks.is_empty() && positions.is_empty() && forgotten.is_empty() {
         return Ok(());
     }
 
-    let positions = positions.iter().map(Position::of).collect();
-    let frame = Report { acks, forgotten, positions }.encode()?;
+    let positions = positions.iter().map(WirePosition::of).collect();
+    let frame = FollowerReport { acks, forgotten, positions }.encode()?;
     let sending = async {
         socket.write_all(&frame).await?;
         socket.flush().await
     };
-    timeout(HEARTBEAT * SILENT_BEATS_MAX, sending).await.ok_or(ErrorKind::TimedOut)?
+    timeout(HEARTBEAT_INTERVAL * MISSED_HEARTBEATS_MAX, sending).await.ok_or(ErrorKind::TimedOut)?
 }

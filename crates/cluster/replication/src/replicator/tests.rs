@@ -25,7 +25,7 @@ use uuid::Uuid;
 use super::network::Network;
 use super::{OPEN_STREAM, Replicator, answer_head};
 use crate::Peer;
-use crate::partition::NextPosition;
+use crate::partition::NextFetch;
 use crate::{AppendRefusal, Appended, Partition, PartitionId, Storage, Unacknowledged};
 
 const TOPIC: TopicId = TopicId(Uuid::from_u128(7));
@@ -351,7 +351,7 @@ async fn a_partition_is_watched_while_its_log_is_being_closed() {
     // The partition hears of it a moment later.
     leader.log().unwrap().close().unwrap();
     cluster.change(0, |image| image.isr = [NodeId(0), NodeId(1)].into());
-    assert!(leader.check(Duration::ZERO, Duration::MAX), "a replica is out of sync");
+    assert!(leader.check_follower_lag(Duration::ZERO, Duration::MAX), "a replica is out of sync");
     cluster.stop().await;
 }
 
@@ -393,7 +393,7 @@ async fn a_new_leader_is_followed_at_once() {
         fastest = fastest.min(env::Clock::monotonic(&clock));
     }
 
-    assert!(fastest < super::frames::HEARTBEAT / 2, "{fastest:?}");
+    assert!(fastest < super::frames::HEARTBEAT_INTERVAL / 2, "{fastest:?}");
     cluster.stop().await;
 }
 
@@ -474,7 +474,7 @@ async fn a_failed_change_comes_again_after_an_update_that_has_not_decided_it() {
 
     // An earlier attempt may have added the replica before the leader was removed, so the replica still has to count.
     let removed = metadata::Refusal::UnknownBroker { node: NodeId(0) };
-    assert!(!leader.partition(0).note_failed_change(&changes[0], Some(&removed)));
+    assert!(!leader.partition(0).on_isr_change_failed(&changes[0], Some(&removed)));
     cluster.stop().await;
 }
 
@@ -482,7 +482,7 @@ async fn a_failed_change_comes_again_after_an_update_that_has_not_decided_it() {
 async fn a_follower_takes_no_batches_of_an_epoch_that_it_does_not_know() {
     let cluster = Cluster::new(1);
     let follower = cluster.nodes[1].partition(0);
-    let NextPosition::At(position) = follower.next_position(NodeId(0), Wait::ForDisk) else {
+    let NextFetch::Ready(position) = follower.next_fetch_position(NodeId(0), Wait::ForDisk) else {
         panic!("no position")
     };
 
@@ -493,7 +493,7 @@ async fn a_follower_takes_no_batches_of_an_epoch_that_it_does_not_know() {
         diverging: None,
         batches: batch.push(Timestamp(0), None, None, &[]).build().unwrap(),
     };
-    follower.copy(&position, &answer, Wait::ForDisk);
+    follower.apply_fetch_response(&position, &answer, Wait::ForDisk);
     assert_eq!(follower.log().unwrap().log_end(), Offset::ZERO);
     cluster.stop().await;
 }

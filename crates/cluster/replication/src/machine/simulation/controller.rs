@@ -13,8 +13,9 @@ pub struct Version {
     pub nodes: Vec<(i64, bool)>,
 }
 
-/// A leader's request for another in-sync set.
+/// A leader's request for another ISR.
 #[derive(Clone, Debug)]
+#[deprecated = "RN:pub:7959970:Request:AlterIsrRequest"]
 pub struct Request {
     pub node: usize,
     pub node_epoch: i64,
@@ -23,8 +24,9 @@ pub struct Request {
     pub members: Members,
 }
 
-/// Why a request was refused.
+/// Why a request was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:131766:Refused:AlterIsrError"]
 pub enum Refused {
     /// The partition has changed.
     Stale,
@@ -40,17 +42,20 @@ pub struct Controller {
     pub min_in_sync: usize,
 }
 
+#[deprecated = "RN:pub:6718002:id:node_id"]
 pub fn id(node: usize) -> NodeId {
     NodeId(i32::try_from(node).unwrap())
 }
 
+#[deprecated = "RN:pub:3910218:index:node_index"]
 pub fn index(node: NodeId) -> usize {
     usize::try_from(node.0).unwrap()
 }
 
 impl Controller {
-    pub fn new(nodes: usize) -> Controller {
-        let replicas: NodeList = (0..nodes).map(id).collect();
+    /// A controller for one partition with `node_count` replicas, all alive and in sync. Node 0 leads.
+    pub fn new(node_count: usize) -> Controller {
+        let replicas: NodeList = (0..node_count).map(id).collect();
         let image = PartitionImage {
             safety: Default::default(),
             remote: None,
@@ -61,10 +66,11 @@ impl Controller {
             replicas: replicas.clone(),
             isr: replicas,
         };
-        let nodes = vec![(0, true); nodes];
+        let nodes = vec![(0, true); node_count];
         Controller { versions: vec![Version { image, nodes }], elections: 0, min_in_sync: 1 }
     }
 
+    #[deprecated = "RN:pub:4487997:now:latest"]
     pub fn now(&self) -> &Version {
         self.versions.last().unwrap()
     }
@@ -73,20 +79,20 @@ impl Controller {
         self.change_without(None, change);
     }
 
-    /// A change after which the replica `lost` is not eligible.
+    /// Publishes a new version of the metadata with `change` applied. Replicas that leave the ISR stay eligible to lead (KIP-966) while the partition cannot commit, except for `lost`, which has lost its log.
     fn change_without(&mut self, lost: Option<NodeId>, change: impl FnOnce(&mut Version)) {
         let mut next = self.now().clone();
         change(&mut next);
-        let before = &self.now().image;
+        let previous = &self.now().image;
         let image = &mut next.image;
-        let left = before.isr.iter().chain(image.safety.eligible.iter()).copied();
+        let candidates = previous.isr.iter().chain(image.safety.eligible.iter()).copied();
         let mut eligible: Vec<NodeId> =
-            left.filter(|node| !image.isr.contains(node) && Some(*node) != lost).collect();
+            candidates.filter(|node| !image.isr.contains(node) && Some(*node) != lost).collect();
         eligible.dedup();
 
-        let commits = image.leader.is_some() && image.isr.len() >= self.min_in_sync;
+        let can_commit = image.leader.is_some() && image.isr.len() >= self.min_in_sync;
         image.safety.eligible =
-            if commits { NodeList::default() } else { eligible.as_slice().into() };
+            if can_commit { NodeList::default() } else { eligible.as_slice().into() };
         if next.image != self.now().image {
             next.image.partition_epoch += 1;
         }
@@ -96,51 +102,56 @@ impl Controller {
         self.versions.push(next);
     }
 
-    /// Takes away the node's leadership, and its place in the in-sync set unless it is the last member.
+    /// Marks the node as dead. It loses its leadership, and leaves the ISR unless it is the last member.
     pub fn fence(&mut self, node: usize) {
         self.change(|next| {
             next.nodes[node].1 = false;
             let image = &mut next.image;
             if image.isr.len() > 1 {
-                image.isr = image.isr.iter().copied().filter(|it| *it != id(node)).collect();
+                image.isr =
+                    image.isr.iter().copied().filter(|member| *member != id(node)).collect();
             }
             if image.leader == Some(id(node)) {
-                elect(next);
+                elect_leader(next);
             }
         });
     }
 
+    /// Marks the node as alive, and elects a leader if there is none and the node has all committed records.
     pub fn unfence(&mut self, node: usize) {
         self.change(|next| {
             next.nodes[node].1 = true;
-            if next.image.leader.is_none() && next.image.complete().any(|it| it == id(node)) {
-                elect(next);
+            if next.image.leader.is_none()
+                && next.image.complete().any(|replica| replica == id(node))
+            {
+                elect_leader(next);
             }
         });
     }
 
-    /// Another process of the node takes over. A node whose disk was lost is in sync nowhere.
+    /// Registers a new process of the node, with a new broker epoch. A node that lost its log leaves the ISR and is not eligible to lead.
     pub fn register(&mut self, node: usize, is_log_lost: bool) {
         self.fence(node);
         self.change_without(is_log_lost.then_some(id(node)), |next| {
             next.nodes[node].0 += 1;
             if is_log_lost {
-                drop_lost(next, id(node));
+                remove_lost_replica(next, id(node));
             }
         });
         self.unfence(node);
     }
 
-    /// A follower has committed records that the leader of `epoch` lacks.
+    /// Deposes the leader of `epoch`, because a follower has committed records that it lacks.
+    #[deprecated = "RN:pub:5118775:dispute:depose_leader"]
     pub fn dispute(&mut self, epoch: LeaderEpoch) {
         if let Some(leader) =
             self.now().image.leader.filter(|_| self.now().image.leader_epoch == epoch)
         {
-            self.change_without(Some(leader), |next| drop_lost(next, leader));
+            self.change_without(Some(leader), |next| remove_lost_replica(next, leader));
         }
     }
 
-    /// The leader says that the records below `offset` are committed.
+    /// Lets compaction remove tombstones below `offset`, if all replicas are in sync.
     pub fn settle(&mut self, offset: Offset) {
         if self.now().image.is_whole() {
             self.change(|next| next.image.safety = next.image.safety.settled_at(offset));
@@ -153,21 +164,23 @@ impl Controller {
     }
 
     /// Makes another live member of the in-sync set the leader.
-    pub fn move_leadership(&mut self, to: usize) {
-        let now = self.now();
-        let may = now.image.isr.contains(&id(to)) && now.nodes[to].1;
-        if may && now.image.leader != Some(id(to)) {
+    pub fn move_leadership(&mut self, new_leader: usize) {
+        let latest = self.now();
+        let is_electable = latest.image.isr.contains(&id(new_leader)) && latest.nodes[new_leader].1;
+        if is_electable && latest.image.leader != Some(id(new_leader)) {
             self.change(|next| {
-                next.image.leader = Some(id(to));
+                next.image.leader = Some(id(new_leader));
                 next.image.leader_epoch.0 += 1;
             });
         }
     }
 
+    /// Handles a leader's request for another ISR (AlterPartition). All its epochs have to be current, and all members alive.
+    #[deprecated = "RN:pub:3720832:alter:alter_isr"]
     pub fn alter(&mut self, request: &Request) -> Result<(), Refused> {
-        let now = self.now();
-        let image = &now.image;
-        if now.nodes[request.node].0 != request.node_epoch
+        let latest = self.now();
+        let image = &latest.image;
+        if latest.nodes[request.node].0 != request.node_epoch
             || image.leader != Some(id(request.node))
             || image.leader_epoch != request.leader_epoch
             || image.partition_epoch != request.partition_epoch
@@ -175,10 +188,11 @@ impl Controller {
             return Err(Refused::Stale);
         }
 
-        let is_eligible = |(node, epoch): &(NodeId, i64)| now.nodes[index(*node)] == (*epoch, true);
+        let is_eligible =
+            |(node, epoch): &(NodeId, i64)| latest.nodes[index(*node)] == (*epoch, true);
         if let Some((node, epoch)) = request.members.iter().find(|member| !is_eligible(member)) {
             // The member is only fenced, so a delayed copy of the request could succeed later.
-            if now.nodes[index(*node)].0 == *epoch {
+            if latest.nodes[index(*node)].0 == *epoch {
                 self.change(|next| next.image.partition_epoch += 1);
             }
             return Err(Refused::Ineligible);
@@ -192,22 +206,28 @@ impl Controller {
     }
 }
 
-fn drop_lost(next: &mut Version, node: NodeId) {
+/// Removes a replica that lost its log from the ISR and from the eligible replicas, and elects another leader if it led.
+fn remove_lost_replica(next: &mut Version, node: NodeId) {
     let image = &mut next.image;
-    image.isr = image.isr.iter().copied().filter(|it| *it != node).collect();
+    image.isr = image.isr.iter().copied().filter(|member| *member != node).collect();
     image.safety.eligible =
-        image.safety.eligible.iter().copied().filter(|it| *it != node).collect();
+        image.safety.eligible.iter().copied().filter(|replica| *replica != node).collect();
     if image.leader == Some(node) {
-        elect(next);
+        elect_leader(next);
     }
 }
 
-fn elect(next: &mut Version) {
+/// Begins a leader epoch with the first live replica in the ISR, or else the first live eligible one (KIP-966), or without a leader.
+fn elect_leader(next: &mut Version) {
     let Version { image, nodes } = next;
-    let first = |of: &NodeList| {
-        image.replicas.iter().copied().find(|it| of.contains(it) && nodes[index(*it)].1)
+    let first_alive = |candidates: &NodeList| {
+        image
+            .replicas
+            .iter()
+            .copied()
+            .find(|replica| candidates.contains(replica) && nodes[index(*replica)].1)
     };
-    let leader = first(&image.isr).or_else(|| first(&image.safety.eligible));
+    let leader = first_alive(&image.isr).or_else(|| first_alive(&image.safety.eligible));
     if let Some(leader) = leader.filter(|leader| !image.isr.contains(leader)) {
         image.isr = [leader].into();
     }

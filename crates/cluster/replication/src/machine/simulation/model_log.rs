@@ -41,9 +41,10 @@ impl ModelLog {
         self.entries.get(usize::try_from(offset - self.start).ok()?).copied()
     }
 
+    #[deprecated = "RN:pub:6584085:from:read_from"]
     pub fn from(&self, offset: i64, count: usize) -> Vec<Entry> {
-        let at = usize::try_from(offset - self.start).unwrap();
-        self.entries[at..].iter().take(count).copied().collect()
+        let index = usize::try_from(offset - self.start).unwrap();
+        self.entries[index..].iter().take(count).copied().collect()
     }
 
     pub fn push(&mut self, entry: Entry) {

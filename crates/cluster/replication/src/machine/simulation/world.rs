@@ -12,7 +12,7 @@ use records::{LeaderEpoch, Offset};
 
 use super::controller::{Controller, Refused, Request, id, index};
 use super::model_log::{Entry, ModelLog};
-use crate::machine::follower::{FetchPosition, LeaderState, Step};
+use crate::machine::follower::{CommittedRecords, FetchPosition, LeaderState, Step};
 use crate::machine::history::{LogComparison, stand};
 use crate::machine::leader::FollowerFetch;
 use crate::machine::{History as _, Replica, Role};
@@ -28,20 +28,20 @@ struct Node {
     /// The version of the metadata that it knows.
     version: usize,
     is_log_lost: bool,
-    /// It lost its disk at some time, and may have held more than it does now.
+    /// It lost its disk at some time, and may have stored more than it does now.
     was_log_lost: bool,
     replica: Replica,
     log: ModelLog,
     /// The high watermark on its disk.
-    saved: Offset,
+    checkpoint: Offset,
     /// An old copy of its log and its saved high watermark.
     backup: Option<(ModelLog, Offset)>,
     /// Appended records whose producers wait.
-    waits: Vec<(Offset, LeaderEpoch, u32)>,
+    pending_acks: Vec<(Offset, LeaderEpoch, u32)>,
     /// Requests to the controller, in order.
     requests: VecDeque<Request>,
     /// Records below this offset were compared with the committed ones.
-    compared: i64,
+    verified_end: i64,
     /// Its `min.insync.replicas`. Nodes hear of a change at different times.
     min_in_sync: usize,
 }
@@ -55,7 +55,7 @@ enum Message {
         offset: i64,
         last_epoch: LeaderEpoch,
     },
-    Answer {
+    FetchResponse {
         epoch: LeaderEpoch,
         asked: FetchPosition,
         leader: LeaderState,
@@ -80,7 +80,7 @@ pub struct World {
     is_verbose: bool,
     /// The topic is relaxed. Then crashes end the process only, and lose nothing.
     is_relaxed: bool,
-    /// Whether folders are copied and restored, and replicas stay eligible. Some recorded seeds need a world without.
+    /// Whether data directories are copied and restored, and replicas stay eligible. Some recorded seeds need a world without.
     has_operator: bool,
     /// Whether a node may run from an old copy without anybody noticing.
     may_fork: bool,
@@ -97,6 +97,7 @@ pub struct World {
 }
 
 impl World {
+    /// A simulated cluster with one partition, whose size and settings follow from `seed`. With `has_operator`, it also has backups, restores, power cuts and compaction.
     pub fn new(seed: u64, is_verbose: bool, has_operator: bool) -> World {
         let mut world = World {
             random: SimRandom::new(seed),
@@ -114,13 +115,13 @@ impl World {
             summary: Summary::default(),
         };
 
-        let count = 3 + world.pick(3);
-        world.is_relaxed = world.pick(4) == 0;
-        let min_in_sync = 1 + world.pick(2);
-        world.controller = Controller::new(count);
+        let node_count = 3 + world.random_below(3);
+        world.is_relaxed = world.random_below(4) == 0;
+        let min_in_sync = 1 + world.random_below(2);
+        world.controller = Controller::new(node_count);
         world.controller.min_in_sync = if has_operator { min_in_sync } else { 1 };
 
-        for node in 0..count {
+        for node in 0..node_count {
             let replica = Replica::new(id(node), Offset::ZERO);
             world.nodes.push(Node {
                 is_up: true,
@@ -131,15 +132,15 @@ impl World {
                 was_log_lost: false,
                 replica,
                 log: ModelLog::default(),
-                saved: Offset::ZERO,
+                checkpoint: Offset::ZERO,
                 backup: None,
-                waits: Vec::new(),
+                pending_acks: Vec::new(),
                 requests: VecDeque::new(),
-                compared: 0,
+                verified_end: 0,
                 min_in_sync,
             });
             world.nodes[node].replica.set_min_in_sync(min_in_sync);
-            world.learn(node, 0);
+            world.apply_metadata(node, 0);
         }
         world
     }
@@ -154,14 +155,14 @@ impl World {
         u64::from_le_bytes(bytes)
     }
 
-    fn pick(&self, below: usize) -> usize {
+    fn random_below(&self, below: usize) -> usize {
         usize::try_from(self.random() % u64::try_from(below).unwrap()).unwrap()
     }
 
-    /// One random event, and all checks.
+    /// Applies one random event to a random node, and checks the invariants.
     pub fn step(&mut self) -> Result<(), String> {
-        let node = self.pick(self.nodes.len());
-        let event = self.pick(if self.has_operator { 114 } else { 102 });
+        let node = self.random_below(self.nodes.len());
+        let event = self.random_below(if self.has_operator { 114 } else { 102 });
         if self.is_verbose {
             println!("{event:3} at {node}: {}", self.describe(node));
         }
@@ -169,39 +170,40 @@ impl World {
         match event {
             0..15 => self.append(node),
             15..35 => self.sync(node),
-            35..55 => self.ask_leader(node),
+            35..55 => self.send_fetch(node),
             55..80 => self.deliver_any()?,
-            80..86 => self.learn_some(node),
-            86..89 => self.request_change(node),
-            89..92 => self.decide(node),
+            80..86 => self.apply_newer_metadata(node),
+            86..89 => self.request_isr_change(node),
+            89..92 => self.handle_isr_request(node),
             92 => self.nodes[node].replica.unanswered(),
             93 => self.tick(node),
-            94 => self.delete_some(node),
+            94 => self.delete_records(node),
             95 => self.crash(node),
             96 => self.restart(node)?,
             97 => self.controller.fence(node),
             98 if self.nodes[node].is_up => self.controller.unfence(node),
             99 => self.controller.move_leadership(node),
-            100 => self.hear_deposed_controller(node),
+            100 => self.apply_stale_metadata(node),
             101 => self.change_min_in_sync(node),
             102..105 => self.save_high_watermark(node),
             105 | 106 => self.back_up(node),
             107 => self.restore(node)?,
-            108 if self.pick(4) == 0 => self.cut_power(node)?,
+            108 if self.random_below(4) == 0 => self.cut_power(node)?,
             109..112 => self.compact(node),
-            112 | 113 => (0..3).try_for_each(|_| self.calm_round(true))?,
+            112 | 113 => (0..3).try_for_each(|_| self.run_without_failures(true))?,
             _ => {}
         }
         self.check(node)
     }
 
+    /// One line about a node for the verbose output: its role, its offsets, and the controller's view of the partition.
     fn describe(&self, node: usize) -> String {
         let Node { is_up, log, replica, .. } = &self.nodes[node];
         let start = log.start();
         let durable = log.durable();
         let end = log.end();
         let epoch = replica.epoch();
-        let hw = replica.high_watermark();
+        let high_watermark = replica.high_watermark();
         let role = match (is_up, replica.role()) {
             (false, _) => "down",
             (true, Role::Leader(_)) => "leader",
@@ -211,14 +213,18 @@ impl World {
 
         let image = &self.controller.now().image;
         format!(
-            "{role} in {epoch}, {start}..{hw}..{durable}..{end}; leader {:?} in {}, isr {:?}",
+            "{role} in {epoch}, {start}..{high_watermark}..{durable}..{end}; leader {:?} in {}, isr {:?}",
             image.leader, image.leader_epoch, image.isr
         )
     }
 
+    /// A producer appends one record, if `node` is a running leader, and waits for its acknowledgement.
     fn append(&mut self, node: usize) {
         let value = self.next_value;
-        let Node { is_up: true, replica, log, waits, .. } = &mut self.nodes[node] else { return };
+        let Node { is_up: true, replica, log, pending_acks: waits, .. } = &mut self.nodes[node]
+        else {
+            return;
+        };
         if !matches!(replica.role(), Role::Leader(_)) {
             return;
         }
@@ -237,8 +243,8 @@ impl World {
         replica.held(Offset(log.durable()));
     }
 
-    /// A follower names its position, once it holds everything before it.
-    fn ask_leader(&mut self, node: usize) {
+    /// A follower sends a fetch to its leader, once it has stored all its records.
+    fn send_fetch(&mut self, node: usize) {
         let Node { is_up: true, replica, log, .. } = &self.nodes[node] else { return };
         let Role::Follower(follower) = replica.role() else { return };
         let ends = log.ends(self.is_relaxed);
@@ -267,20 +273,21 @@ impl World {
         if self.network.is_empty() {
             return Ok(());
         }
-        let at = self.pick(self.network.len());
-        match self.pick(10) {
+        let index = self.random_below(self.network.len());
+        match self.random_below(10) {
             0 => {
-                self.network.swap_remove(at);
+                self.network.swap_remove(index);
                 Ok(())
             }
-            1 => self.deliver(self.network[at].clone()),
+            1 => self.deliver(self.network[index].clone()),
             _ => {
-                let envelope = self.network.swap_remove(at);
+                let envelope = self.network.swap_remove(index);
                 self.deliver(envelope)
             }
         }
     }
 
+    /// Hands a message to its receiver, and checks that node. A message for a process that has ended is lost.
     fn deliver(&mut self, envelope: Envelope) -> Result<(), String> {
         let Envelope { to, to_process, from, from_process, message } = envelope;
         if !self.nodes[to].is_up || self.nodes[to].process != to_process {
@@ -289,26 +296,33 @@ impl World {
 
         match message {
             Message::Fetch { .. } => {
-                if let Some(answer) = self.serve(to, &message)
+                if let Some(response) = self.handle_fetch(to, &message)
                     && self.nodes[from].process == from_process
                 {
-                    self.send(to, from, answer);
+                    self.send(to, from, response);
                 }
             }
-            Message::Answer { epoch, asked, leader, entries, compacted } => {
-                self.copy(to, epoch, asked, &leader, &entries, compacted)?;
+            Message::FetchResponse { epoch, asked: fetch_position, leader, entries, compacted } => {
+                self.handle_fetch_response(
+                    to,
+                    epoch,
+                    fetch_position,
+                    &leader,
+                    &entries,
+                    compacted,
+                )?;
             }
         }
         self.check(to)
     }
 
-    /// What `Partition::reply` does.
-    fn serve(&mut self, leader: usize, fetch: &Message) -> Option<Message> {
+    /// The leader's response to a fetch, as in `Partition::read_for_follower`. `None` if the node does not lead in that epoch, or the follower is ahead of it.
+    fn handle_fetch(&mut self, leader: usize, fetch: &Message) -> Option<Message> {
         let Message::Fetch { node, node_epoch, epoch, offset, last_epoch } = *fetch else {
             return None;
         };
 
-        let count = 1 + self.pick(4);
+        let count = 1 + self.random_below(4);
         let Node { replica, log, version, .. } = &mut self.nodes[leader];
         let is_alive = self.controller.versions[*version].nodes[node] == (node_epoch, true);
         if replica.epoch() != epoch || !matches!(replica.role(), Role::Leader(_)) {
@@ -319,14 +333,14 @@ impl World {
         let mut entries = Vec::new();
         match stand(log, epoch, Offset(offset), last_epoch) {
             LogComparison::Matches => {
-                let fetched = FollowerFetch {
+                let follower_fetch = FollowerFetch {
                     node: id(node),
                     node_epoch,
                     offset: Offset(offset),
                     is_alive,
                     starts_later: false,
                 };
-                replica.fetched(fetched, Offset(log.end()));
+                replica.fetched(follower_fetch, Offset(log.end()));
                 entries = log.from(offset, count);
             }
             LogComparison::BeforeStart => {}
@@ -336,7 +350,7 @@ impl World {
 
         let high_watermark = replica.high_watermark();
         let leader = LeaderState { high_watermark, log_start: Offset(log.start()), diverging };
-        Some(Message::Answer {
+        Some(Message::FetchResponse {
             epoch,
             asked: FetchPosition { log_end: Offset(offset), last_epoch },
             leader,
@@ -345,23 +359,24 @@ impl World {
         })
     }
 
-    /// What `Partition::copy` does.
-    fn copy(
+    /// Applies a fetch response to a follower, as in `Partition::apply_fetch_response`. Fails if the follower would lose committed records or miss tombstones.
+    fn handle_fetch_response(
         &mut self,
         node: usize,
         epoch: LeaderEpoch,
-        asked: FetchPosition,
+        fetch_position: FetchPosition,
         leader: &LeaderState,
         entries: &[Entry],
         compacted: i64,
     ) -> Result<(), String> {
-        let Node { replica, log, compared, saved, .. } = &mut self.nodes[node];
+        let Node { replica, log, verified_end: compared, checkpoint: saved, .. } =
+            &mut self.nodes[node];
         if replica.epoch() != epoch {
             return Ok(());
         }
 
-        let (step, _) = replica.answered(log, asked, leader, false);
-        match step {
+        let (action, _) = replica.answered(log, fetch_position, leader, CommittedRecords::Keep);
+        match action {
             Step::Append if entries.is_empty() => {}
             Step::Append => {
                 if log.start() == log.end() {
@@ -377,7 +392,7 @@ impl World {
                 return Err(format!("node {node} removes committed records from {to} on"));
             }
             Step::Truncate(to) | Step::GiveUp(to) => log.truncate(to.0),
-            Step::Restart(at) => log.restart_at(at.0),
+            Step::Restart(log_start) => log.restart_at(log_start.0),
             Step::KeepCommitted(_) if self.is_forked => {
                 self.summary.disputes += 1;
                 self.controller.dispute(epoch);
@@ -391,9 +406,9 @@ impl World {
             Step::Ignore => return Ok(()),
         }
 
-        if step != Step::Append {
-            self.summary.truncations += u64::from(matches!(step, Step::Truncate(_)));
-            self.summary.restarts += u64::from(matches!(step, Step::Restart(_)));
+        if action != Step::Append {
+            self.summary.truncations += u64::from(matches!(action, Step::Truncate(_)));
+            self.summary.restarts += u64::from(matches!(action, Step::Restart(_)));
             *saved = replica.cut(Offset(log.start()), Offset(log.end())).min(*saved);
             *compared = log.start();
         } else if self.is_relaxed {
@@ -405,35 +420,37 @@ impl World {
         Ok(())
     }
 
-    fn learn_some(&mut self, node: usize) {
+    /// A running node applies a random newer version of the metadata.
+    fn apply_newer_metadata(&mut self, node: usize) {
         let latest = self.controller.versions.len() - 1;
-        let known = self.nodes[node].version;
-        if self.nodes[node].is_up && known < latest {
+        let applied = self.nodes[node].version;
+        if self.nodes[node].is_up && applied < latest {
             // A node may see several changes as one.
-            self.learn(node, known + 1 + self.pick(latest - known));
+            self.apply_metadata(node, applied + 1 + self.random_below(latest - applied));
         }
     }
 
-    fn learn(&mut self, node: usize, version: usize) {
+    fn apply_metadata(&mut self, node: usize, version: usize) {
         let image = &self.controller.versions[version].image;
-        let Node { replica, log, version: known, .. } = &mut self.nodes[node];
-        *known = version;
+        let Node { replica, log, version: applied, .. } = &mut self.nodes[node];
+        *applied = version;
         replica.assign(image, Some(log.ends(self.is_relaxed)));
         if matches!(replica.role(), Role::Leader(_)) {
             log.begin_epoch(replica.epoch());
         }
     }
 
-    /// Metadata arrives that the node has long left behind.
-    fn hear_deposed_controller(&mut self, node: usize) {
-        let old = self.pick(self.nodes[node].version + 1);
+    /// Hands a node a stale version of the metadata, which it has to ignore.
+    fn apply_stale_metadata(&mut self, node: usize) {
+        let old = self.random_below(self.nodes[node].version + 1);
         let Node { is_up: true, replica, log, .. } = &mut self.nodes[node] else { return };
         replica.assign(&self.controller.versions[old].image, Some(log.ends(self.is_relaxed)));
     }
 
+    /// Changes `min.insync.replicas` either on the controller or on one node, as they hear of a change at different times.
     fn change_min_in_sync(&mut self, node: usize) {
-        let count = 1 + self.pick(3);
-        if self.has_operator && self.pick(2) == 0 {
+        let count = 1 + self.random_below(3);
+        if self.has_operator && self.random_below(2) == 0 {
             return self.controller.set_min_in_sync(count);
         }
         let Node { is_up: true, replica, min_in_sync, .. } = &mut self.nodes[node] else { return };
@@ -441,7 +458,8 @@ impl World {
         replica.set_min_in_sync(count);
     }
 
-    fn request_change(&mut self, node: usize) {
+    /// A running leader queues a request for another ISR, if it needs one.
+    fn request_isr_change(&mut self, node: usize) {
         let Node { is_up: true, replica, version, requests, node_epoch, .. } =
             &mut self.nodes[node]
         else {
@@ -461,50 +479,59 @@ impl World {
         }
     }
 
-    /// The controller decides the node's oldest request. The answer may be lost.
-    fn decide(&mut self, node: usize) {
-        let is_lost = self.pick(4) == 0;
+    /// The controller handles the node's oldest request for another ISR. The response may be lost.
+    fn handle_isr_request(&mut self, node: usize) {
+        let is_lost = self.random_below(4) == 0;
         let Some(request) = self.nodes[node].requests.pop_front() else { return };
-        let decided = self.controller.alter(&request);
+        let result = self.controller.alter(&request);
         let Node { is_up, replica, node_epoch, .. } = &mut self.nodes[node];
-        let asked = (request.node_epoch, request.leader_epoch, request.partition_epoch);
-        if !*is_up || asked != (*node_epoch, replica.epoch(), replica.partition_epoch()) {
+        let request_epochs = (request.node_epoch, request.leader_epoch, request.partition_epoch);
+        if !*is_up || request_epochs != (*node_epoch, replica.epoch(), replica.partition_epoch()) {
             return;
         }
 
-        match decided {
+        match result {
             _ if is_lost => replica.unanswered(),
             Err(Refused::Ineligible) => {
                 replica.refused();
             }
+            // The node learns the outcome from the metadata.
             Ok(()) | Err(Refused::Stale) => {}
         }
     }
 
     fn tick(&mut self, node: usize) {
-        self.now += Duration::from_secs(u64::try_from(self.pick(8)).unwrap());
+        self.now += Duration::from_secs(u64::try_from(self.random_below(8)).unwrap());
         if self.nodes[node].is_up {
             let end = Offset(self.nodes[node].log.end());
             self.nodes[node].replica.tick(self.now, LAG_MAX, end);
         }
     }
 
-    /// A client deletes records.
-    fn delete_some(&mut self, node: usize) {
+    /// A client deletes some committed records from the front of the log, if `node` is a running leader.
+    fn delete_records(&mut self, node: usize) {
         let high_watermark = self.nodes[node].replica.high_watermark().0;
         let start = self.nodes[node].log.start();
         let is_leader = matches!(self.nodes[node].replica.role(), Role::Leader(_));
         if self.nodes[node].is_up && is_leader && high_watermark > start {
-            let to = start + i64::try_from(self.pick(8)).unwrap();
+            let to = start + i64::try_from(self.random_below(8)).unwrap();
             self.nodes[node].log.advance_start(to.min(high_watermark));
         }
     }
 
+    /// Kills a node. It loses its unsynced records, and sometimes its whole disk if another replica has all committed records.
     fn crash(&mut self, node: usize) {
-        let loses_disk = self.pick(8) == 0;
+        let loses_disk = self.random_below(8) == 0;
         let has_other = self.has_other_copy(node);
-        let Node { is_up, log, saved, waits, is_log_lost, was_log_lost, .. } =
-            &mut self.nodes[node];
+        let Node {
+            is_up,
+            log,
+            checkpoint: saved,
+            pending_acks: waits,
+            is_log_lost,
+            was_log_lost,
+            ..
+        } = &mut self.nodes[node];
         if !std::mem::replace(is_up, false) {
             return;
         }
@@ -520,6 +547,7 @@ impl World {
         }
     }
 
+    /// Starts a new process of the node, with its log and its checkpointed high watermark.
     fn restart(&mut self, node: usize) -> Result<(), String> {
         if self.nodes[node].is_up {
             // A process that dies and is back before anybody notices.
@@ -528,21 +556,21 @@ impl World {
 
         self.controller.register(node, self.nodes[node].is_log_lost);
         let node_epoch = self.controller.now().nodes[node].0;
-        let it = &mut self.nodes[node];
-        it.is_up = true;
-        it.is_log_lost = false;
-        it.process += 1;
-        it.node_epoch = node_epoch;
-        it.log.sync();
-        it.compared = 0;
-        it.replica = Replica::new(id(node), Offset(it.log.start())).remembering(it.saved);
-        it.replica.set_min_in_sync(it.min_in_sync);
-        self.learn(node, self.controller.versions.len() - 1);
-        self.check_remembered(node)
+        let restarted = &mut self.nodes[node];
+        restarted.is_up = true;
+        restarted.is_log_lost = false;
+        restarted.process += 1;
+        restarted.node_epoch = node_epoch;
+        restarted.log.sync();
+        restarted.verified_end = 0;
+        restarted.replica =
+            Replica::new(id(node), Offset(restarted.log.start())).remembering(restarted.checkpoint);
+        restarted.replica.set_min_in_sync(restarted.min_in_sync);
+        self.apply_metadata(node, self.controller.versions.len() - 1);
+        self.check_restored_checkpoint(node)
     }
 
-    /// All failures end. Then all replicas have to become the same and in sync, and records are
-    /// acknowledged.
+    /// Ends all failures. Then all replicas have to become equal and in sync, and records have to be acknowledged.
     pub fn recover(&mut self) -> Result<(), String> {
         self.network.clear();
         for node in 0..self.nodes.len() {
@@ -560,8 +588,8 @@ impl World {
 
         let acknowledged = self.summary.acknowledged;
         let mut recovered = Ok(());
-        for round in 0..100 {
-            self.calm_round(round < 6)?;
+        for iteration in 0..100 {
+            self.run_without_failures(iteration < 6)?;
             recovered = self.check_recovered(acknowledged);
             if recovered.is_ok() {
                 break;
@@ -570,14 +598,14 @@ impl World {
         recovered
     }
 
-    /// The nodes that run take a turn each, and nothing fails.
-    fn calm_round(&mut self, appends: bool) -> Result<(), String> {
+    /// Lets each running node apply the metadata, sync, fetch and update the ISR once, without any failure. With `appends`, the leader also takes a record.
+    fn run_without_failures(&mut self, appends: bool) -> Result<(), String> {
         for node in 0..self.nodes.len() {
             if !self.nodes[node].is_up {
                 continue;
             }
 
-            self.learn(node, self.controller.versions.len() - 1);
+            self.apply_metadata(node, self.controller.versions.len() - 1);
             if self.is_verbose {
                 println!("calm, {node}: {}", self.describe(node));
             }
@@ -586,7 +614,7 @@ impl World {
             }
 
             self.sync(node);
-            self.ask_leader(node);
+            self.send_fetch(node);
             while let Some(envelope) = self.network.pop() {
                 self.deliver(envelope)?;
             }
@@ -594,9 +622,9 @@ impl World {
             self.now += Duration::from_millis(200);
             let end = Offset(self.nodes[node].log.end());
             self.nodes[node].replica.tick(self.now, LAG_MAX, end);
-            self.request_change(node);
+            self.request_isr_change(node);
             while !self.nodes[node].requests.is_empty() {
-                self.decide(node);
+                self.handle_isr_request(node);
             }
             self.check(node)?;
         }

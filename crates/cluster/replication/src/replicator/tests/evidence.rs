@@ -74,7 +74,7 @@ async fn damaged_records_are_no_evidence_against_a_leader() {
     assert!(follower.sim.disk.flip_bit(Path::new("/data/t-0/00000000000000000000.log"), 65, 1));
     replica.log().unwrap().scrub(&log::FullSpeed).unwrap();
 
-    let NextPosition::At(position) = replica.next_position(NodeId(0), Wait::ForDisk) else {
+    let NextFetch::Ready(position) = replica.next_fetch_position(NodeId(0), Wait::ForDisk) else {
         panic!("no position")
     };
     let answer = ReplicaRecords {
@@ -83,8 +83,8 @@ async fn damaged_records_are_no_evidence_against_a_leader() {
         diverging: Some((LeaderEpoch(0), Offset::ZERO)),
         batches: Bytes::new(),
     };
-    let outcome = replica.copy(&position, &answer, Wait::ForDisk);
-    assert_eq!(outcome, crate::partition::CopyOutcome::Later, "the leader is accused");
+    let outcome = replica.apply_fetch_response(&position, &answer, Wait::ForDisk);
+    assert_eq!(outcome, crate::partition::FetchOutcome::RetryLater, "the leader is accused");
     cluster.stop().await;
 }
 

@@ -1,8 +1,8 @@
 //! The window, acknowledgements and the switch from Fetch.
 
 use super::*;
-use crate::partition::session::Session;
-use crate::partition::window::Ack;
+use crate::partition::session::FetchSession;
+use crate::partition::window::FollowerAck;
 
 /// Stalls the syncs of a node while it lives.
 struct Stall(Arc<Node>);
@@ -64,9 +64,9 @@ async fn a_partition_is_stuck_while_its_records_wait_in_vain() {
     let (cluster, stall) = with_stalled_follower().await;
     let leader = &cluster.nodes[0];
     let stuck_later = || {
-        leader.replicator.check_watched();
+        leader.replicator.check_watched_partitions();
         leader.sim.clock.advance(Duration::from_secs(6));
-        leader.replicator.check_watched();
+        leader.replicator.check_watched_partitions();
         leader.replicator.stuck_partitions().len()
     };
     assert_eq!(stuck_later(), 0, "it is only idle");
@@ -88,20 +88,23 @@ async fn an_acknowledgement_counts_only_for_what_was_sent_after_its_position() {
     let partition = leader.partition(0);
     leader.is_cut_off.store(true, Ordering::Release);
 
-    let NextPosition::At(position) =
-        cluster.nodes[1].partition(0).next_position(NodeId(0), Wait::ForDisk)
+    let NextFetch::Ready(position) =
+        cluster.nodes[1].partition(0).next_fetch_position(NodeId(0), Wait::ForDisk)
     else {
         panic!("no position")
     };
-    let session = Session::new(NodeId(1), 0);
-    partition.attach(&session, client::ReplicaPosition { serial: 7, ..position });
+    let session = FetchSession::new(NodeId(1), 0);
+    partition.attach_follower(&session, client::ReplicaPosition { serial: 7, ..position });
     leader.append(0, "sent").unwrap();
     session.answer(&leader.replicator.context, 1 << 20, async {}, &|_, _| None).await.unwrap();
     leader.append(0, "not sent").unwrap();
     log::DurableListener::durable(&*partition, partition.log().unwrap().commit().unwrap());
 
     for (serial, held, high_watermark) in [(6, 1, 0), (7, 2, 0), (7, 1, 1)] {
-        partition.count_ack(&session, Ack { serial, held: Offset(held), log_start: Offset::ZERO });
+        partition.handle_follower_ack(
+            &session,
+            FollowerAck { serial, held: Offset(held), log_start: Offset::ZERO },
+        );
         assert_eq!(
             partition.high_watermark(),
             Offset(high_watermark),
@@ -116,15 +119,17 @@ async fn a_follower_that_names_its_position_again_hears_the_offsets_again() {
     let cluster = Cluster::new(1);
     let leader = &cluster.nodes[0];
     leader.is_cut_off.store(true, Ordering::Release);
-    let NextPosition::At(position) =
-        cluster.nodes[1].partition(0).next_position(NodeId(0), Wait::ForDisk)
+    let NextFetch::Ready(position) =
+        cluster.nodes[1].partition(0).next_fetch_position(NodeId(0), Wait::ForDisk)
     else {
         panic!("no position")
     };
 
-    let session = Session::new(NodeId(1), 0);
+    let session = FetchSession::new(NodeId(1), 0);
     for serial in 1..=2 {
-        leader.partition(0).attach(&session, client::ReplicaPosition { serial, ..position });
+        leader
+            .partition(0)
+            .attach_follower(&session, client::ReplicaPosition { serial, ..position });
         let parts =
             session.answer(&leader.replicator.context, 1 << 20, async {}, &|_, _| None).await;
         assert_eq!(Vec::from_iter(parts.unwrap().iter().map(|it| it.position.serial)), [serial]);

@@ -4,7 +4,7 @@ use super::{Node, World, index};
 use crate::machine::is_committed;
 
 impl World {
-    /// Checks everything that the last event at `node` may have changed.
+    /// Checks the invariants that the last event at `node` may have broken, including that every electable replica has stored all committed records. Also adds the event to the hash of the schedule.
     pub(super) fn check(&mut self, node: usize) -> Result<(), String> {
         self.summary.hash = self.summary.hash.rotate_left(5).wrapping_mul(0x9e37_79b9_7f4a_7c15)
             ^ u64::try_from(self.nodes[node].log.end()).unwrap()
@@ -14,35 +14,36 @@ impl World {
         }
 
         self.check_high_watermark(node)?;
-        self.check_waits(node)?;
+        self.check_acks(node)?;
         let image = &self.controller.now().image;
         let committed = i64::try_from(self.committed.len()).unwrap();
         for member in image.complete().map(index) {
             let Node { log, is_log_lost, .. } = &self.nodes[member];
-            let held = log.ends(self.is_relaxed).held.0;
-            if !is_log_lost && held < committed {
+            let stored_end = log.ends(self.is_relaxed).held.0;
+            if !is_log_lost && stored_end < committed {
                 return Err(format!(
-                    "node {member} may lead and holds {held} records of {committed} committed ones"
+                    "node {member} may lead and holds {stored_end} records of {committed} committed ones"
                 ));
             }
         }
         Ok(())
     }
 
-    /// A new process knows as much to be committed as its predecessor has saved.
-    pub(super) fn check_remembered(&self, node: usize) -> Result<(), String> {
-        let Node { replica, saved, log, .. } = &self.nodes[node];
+    /// Checks that a new process starts with at least the high watermark that its predecessor checkpointed.
+    pub(super) fn check_restored_checkpoint(&self, node: usize) -> Result<(), String> {
+        let Node { replica, checkpoint: saved, log, .. } = &self.nodes[node];
         match replica.high_watermark() {
-            now if now.0 < saved.0.min(log.end()) => {
-                Err(format!("node {node} saved {saved}, and starts at {now}"))
+            high_watermark if high_watermark.0 < saved.0.min(log.end()) => {
+                Err(format!("node {node} saved {saved}, and starts at {high_watermark}"))
             }
             _ => Ok(()),
         }
     }
 
-    /// All nodes show the same records below their high watermarks, for ever.
+    /// Checks that the records below the node's high watermark are the ones that any node has ever shown there, and that enough nodes have stored each newly committed one.
     fn check_high_watermark(&mut self, node: usize) -> Result<(), String> {
-        let Node { is_up: true, log, replica, compared, .. } = &self.nodes[node] else {
+        let Node { is_up: true, log, replica, verified_end: compared, .. } = &self.nodes[node]
+        else {
             return Ok(());
         };
 
@@ -58,22 +59,22 @@ impl World {
         for offset in log.start().max(*compared)..high_watermark {
             let value = log.get(offset).unwrap().value;
             match self.committed.get(usize::try_from(offset).unwrap()) {
-                Some(known) if *known == value => {}
-                Some(known) => {
+                Some(committed_value) if *committed_value == value => {}
+                Some(committed_value) => {
                     return Err(format!(
-                        "node {node} shows {value} at {offset}, where {known} was committed"
+                        "node {node} shows {value} at {offset}, where {committed_value} was committed"
                     ));
                 }
                 None => {
                     self.committed.push(value);
-                    let holds = |node: &&Node| {
+                    let has_stored = |node: &&Node| {
                         let entry = node.log.get(offset);
-                        let has_it = entry.is_some_and(|entry| entry.value == value);
-                        (has_it && node.log.ends(self.is_relaxed).held.0 > offset)
+                        let has_record = entry.is_some_and(|entry| entry.value == value);
+                        (has_record && node.log.ends(self.is_relaxed).held.0 > offset)
                             || node.was_log_lost
                     };
 
-                    let holders = self.nodes.iter().filter(holds).count();
+                    let holders = self.nodes.iter().filter(has_stored).count();
                     if holders < self.nodes[node].min_in_sync {
                         return Err(format!(
                             "{holders} nodes hold offset {offset}, and it is committed"
@@ -83,21 +84,23 @@ impl World {
             }
         }
 
-        self.nodes[node].compared = high_watermark;
+        self.nodes[node].verified_end = high_watermark;
         Ok(())
     }
 
-    /// An acknowledged record is committed at its offset.
-    fn check_waits(&mut self, node: usize) -> Result<(), String> {
+    /// Acknowledges the node's pending records that are committed, and checks that each is really the committed record at its offset.
+    fn check_acks(&mut self, node: usize) -> Result<(), String> {
         let World { nodes, committed, summary, .. } = self;
-        let Node { is_up: true, replica, waits, .. } = &mut nodes[node] else { return Ok(()) };
-        let mut wrong = None;
+        let Node { is_up: true, replica, pending_acks: waits, .. } = &mut nodes[node] else {
+            return Ok(());
+        };
+        let mut mismatch = None;
         waits.retain(|(end, epoch, value)| {
             match is_committed(*end, *epoch, replica.high_watermark(), replica.epoch()) {
                 Some(true) => {
-                    let at = usize::try_from(end.0 - 1).unwrap();
-                    if committed.get(at) != Some(value) {
-                        wrong = Some((at, *value));
+                    let offset = usize::try_from(end.0 - 1).unwrap();
+                    if committed.get(offset) != Some(value) {
+                        mismatch = Some((offset, *value));
                     }
                     summary.acknowledged += 1;
                     false
@@ -106,14 +109,15 @@ impl World {
                 None => true,
             }
         });
-        wrong.map_or(Ok(()), |(at, value)| {
+        mismatch.map_or(Ok(()), |(offset, value)| {
             Err(format!(
-                "{value} was acknowledged at {at}, where {:?} was committed",
-                committed.get(at)
+                "{value} was acknowledged at {offset}, where {:?} was committed",
+                committed.get(offset)
             ))
         })
     }
 
+    /// Checks that all replicas are in sync and equal, and that at least three more records than `acknowledged` were acknowledged.
     pub(super) fn check_recovered(&self, acknowledged: u64) -> Result<(), String> {
         let in_sync = &self.controller.now().image.isr;
         if in_sync.len() != self.nodes.len() {
@@ -124,8 +128,11 @@ impl World {
         }
 
         let end = self.nodes[0].log.end();
-        for (node, it) in self.nodes.iter().enumerate() {
-            if it.log.end() != end || it.replica.high_watermark().0 != end || !it.waits.is_empty() {
+        for (node, state) in self.nodes.iter().enumerate() {
+            if state.log.end() != end
+                || state.replica.high_watermark().0 != end
+                || !state.pending_acks.is_empty()
+            {
                 return Err(format!("after the recovery: node {node}: {}", self.describe(node)));
             }
         }

@@ -1,4 +1,4 @@
-//! What happens to folders: backups, restores, power cuts, and compaction.
+//! What happens to data directories: backups, restores, power cuts, and compaction.
 
 use records::Offset;
 
@@ -7,19 +7,21 @@ use super::{Node, Role, World, index};
 impl World {
     /// Whether another complete replica has its records.
     pub(super) fn has_other_copy(&self, node: usize) -> bool {
-        let mut others = self.controller.now().image.complete().map(index).filter(|it| *it != node);
-        others.any(|it| !self.nodes[it].is_log_lost)
+        let mut others =
+            self.controller.now().image.complete().map(index).filter(|other| *other != node);
+        others.any(|other| !self.nodes[other].is_log_lost)
     }
 
     pub(super) fn save_high_watermark(&mut self, node: usize) {
-        if let Node { is_up: true, replica, saved, .. } = &mut self.nodes[node] {
+        if let Node { is_up: true, replica, checkpoint: saved, .. } = &mut self.nodes[node] {
             *saved = replica.committed();
         }
     }
 
-    /// Copies the folder as a crash would leave it, whether or not the node runs.
+    /// Copies the node's data directory as a crash would leave it, whether or not the node runs.
     pub(super) fn back_up(&mut self, node: usize) {
-        let Node { is_log_lost: false, log, saved, backup, .. } = &mut self.nodes[node] else {
+        let Node { is_log_lost: false, log, checkpoint: saved, backup, .. } = &mut self.nodes[node]
+        else {
             return;
         };
         let mut copy = log.clone();
@@ -29,7 +31,7 @@ impl World {
         *backup = Some((copy, *saved));
     }
 
-    /// Kills the node, and puts its backup in the place of its folder.
+    /// Kills the node, and replaces its data directory with its backup.
     pub(super) fn restore(&mut self, node: usize) -> Result<(), String> {
         let Some((copy, saved)) = self.nodes[node].backup.clone() else { return Ok(()) };
         if !self.may_fork && !self.has_other_copy(node) {
@@ -40,15 +42,17 @@ impl World {
         if self.may_fork {
             // Nobody notices the old copy, and it is the last in sync, so it will lead.
             self.is_forked = true;
-            (0..self.nodes.len()).filter(|it| *it != node).for_each(|it| self.controller.fence(it));
+            (0..self.nodes.len())
+                .filter(|other| *other != node)
+                .for_each(|other| self.controller.fence(other));
         }
 
-        let it = &mut self.nodes[node];
-        it.log = copy;
-        it.saved = saved;
-        it.is_log_lost = !self.may_fork;
-        it.was_log_lost = true;
-        if self.pick(2) == 0 { self.restart(node) } else { Ok(()) }
+        let restored = &mut self.nodes[node];
+        restored.log = copy;
+        restored.checkpoint = saved;
+        restored.is_log_lost = !self.may_fork;
+        restored.was_log_lost = true;
+        if self.random_below(2) == 0 { self.restart(node) } else { Ok(()) }
     }
 
     /// All nodes crash, and all but `off` start again.
@@ -61,7 +65,7 @@ impl World {
         Ok(())
     }
 
-    /// Removes tombstones as far as the metadata allows. A leader then tells what it has compacted.
+    /// Removes tombstones as far as the metadata allows. A leader then reports its high watermark to the controller, as the new limit for that.
     pub(super) fn compact(&mut self, node: usize) {
         let image = &self.controller.now().image;
         let newest = self.controller.versions.len() - 1;

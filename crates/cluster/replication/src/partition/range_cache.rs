@@ -9,93 +9,96 @@ use records::{LeaderEpoch, Offset};
 
 use super::Partition;
 
-/// Beyond so many spans, neighbours are joined.
-const SPANS_MAX: usize = 512;
+/// Beyond so many counted ranges, neighbours are joined.
+const COUNTED_RANGES_MAX: usize = 512;
 
 /// Beyond so many runs of hidden records, the oldest is forgotten.
 const HIDDEN_RUNS_MAX: usize = 64;
 
-/// A range of offsets from a known start.
+/// A range of offsets from a known start, with the number of its messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:6498097:Span:CountedRange"]
 pub struct Span {
     /// Its exclusive end.
     pub end: Offset,
-    /// The messages that consumers get from it.
+    /// The number of messages that consumers get from it.
     pub messages: i64,
 }
 
-/// The ranges of one partition.
+/// What is known about ranges of one partition's log.
 #[derive(Debug, Default)]
+#[deprecated = "RN:pub:200502:Spans:RangeCache"]
 pub struct Spans {
     epoch: LeaderEpoch,
     /// By their start. They can overlap.
     counted: BTreeMap<Offset, Span>,
     /// The runs of offsets in which consumers have found only hidden records, oldest first. No two touch.
-    hidden: Vec<Range<Offset>>,
+    hidden_runs: Vec<Range<Offset>>,
 }
 
 impl Spans {
-    /// The span that begins at `start`.
+    /// The counted range that begins at `start`.
     #[must_use]
+    #[deprecated = "RN:pub:7840267:at:counted_range_at"]
     pub fn at(&self, start: Offset) -> Option<Span> {
         self.counted.get(&start).copied()
     }
 
-    /// The start of the first span after `offset`.
+    /// The start of the first counted range after `offset`.
     #[must_use]
     pub fn next_start(&self, offset: Offset) -> Option<Offset> {
         self.counted.range(offset.next()..).next().map(|(start, _)| *start)
     }
 
-    /// Remembers a span.
-    pub fn insert(&mut self, start: Offset, span: Span) {
-        if self.counted.len() >= SPANS_MAX {
-            self.halve();
+    /// Remembers a counted range.
+    pub fn insert(&mut self, start: Offset, range: Span) {
+        if self.counted.len() >= COUNTED_RANGES_MAX {
+            self.merge_pairs();
         }
-        self.counted.insert(start, span);
+        self.counted.insert(start, range);
     }
 
     /// The end of the run of hidden records that contains `offset`.
     #[must_use]
     pub fn hidden_run_end(&self, offset: Offset) -> Option<Offset> {
-        self.hidden.iter().find(|run| run.contains(&offset)).map(|run| run.end)
+        self.hidden_runs.iter().find(|run| run.contains(&offset)).map(|run| run.end)
     }
 
-    /// Remembers that `run` has only hidden records, and merges it with the runs that it touches.
+    /// Remembers that the offsets in `run` have only records that consumers must not see, such as delayed ones. Merges it with the runs that it touches, and forgets the oldest run if there are too many.
     pub fn insert_hidden_run(&mut self, mut run: Range<Offset>) {
-        for other in std::mem::take(&mut self.hidden) {
+        for other in std::mem::take(&mut self.hidden_runs) {
             if other.start <= run.end && run.start <= other.end {
                 run = run.start.min(other.start)..run.end.max(other.end);
             } else {
-                self.hidden.push(other);
+                self.hidden_runs.push(other);
             }
         }
 
-        if self.hidden.len() >= HIDDEN_RUNS_MAX {
-            self.hidden.remove(0);
+        if self.hidden_runs.len() >= HIDDEN_RUNS_MAX {
+            self.hidden_runs.remove(0);
         }
-        self.hidden.push(run);
+        self.hidden_runs.push(run);
     }
 
-    /// Joins the spans in pairs. Of two that are no neighbours, the earlier one goes, because its readers have probably moved on.
-    fn halve(&mut self) {
-        let mut all = std::mem::take(&mut self.counted).into_iter();
-        while let Some((start, span)) = all.next() {
-            let (start, span) = match all.next() {
-                Some((next_start, next)) if next_start == span.end => {
-                    (start, Span { end: next.end, messages: span.messages + next.messages })
+    /// Halves the number of cached ranges by joining them in pairs, and adds up their message counts. Of two that are not adjacent, the earlier one goes, because its consumers have probably moved on.
+    fn merge_pairs(&mut self) {
+        let mut ranges = std::mem::take(&mut self.counted).into_iter();
+        while let Some((start, range)) = ranges.next() {
+            let (start, range) = match ranges.next() {
+                Some((next_start, next)) if next_start == range.end => {
+                    (start, Span { end: next.end, messages: range.messages + next.messages })
                 }
                 Some(next) => next,
-                None => (start, span),
+                None => (start, range),
             };
-            self.counted.insert(start, span);
+            self.counted.insert(start, range);
         }
     }
 }
 
 impl Partition {
-    /// Runs `work` with the spans of `epoch`, which the caller has looked up before it read the log. `None` unless this node leads in that
-    /// epoch.
+    /// Runs `work` on the cache of what this leader has learned about offset ranges, such as their message counts. `epoch` is the leader epoch that the caller looked up before it read the log. `None` unless this node leads in that epoch.
+    #[deprecated = "RN:pub:1929423:with_spans:with_range_cache"]
     pub fn with_spans<T>(
         &self,
         epoch: LeaderEpoch,
@@ -105,9 +108,10 @@ impl Partition {
             return None;
         }
 
-        let mut spans = self.spans.lock();
-        spans.take_if(|it| it.epoch != epoch);
-        Some(work(spans.get_or_insert_with(|| Box::new(Spans { epoch, ..Spans::default() }))))
+        let mut cache = self.range_cache.lock();
+        // In a new leader epoch, the same offsets may have other records.
+        cache.take_if(|cached| cached.epoch != epoch);
+        Some(work(cache.get_or_insert_with(|| Box::new(Spans { epoch, ..Spans::default() }))))
     }
 }
 
@@ -135,6 +139,6 @@ mod tests {
 
         let chain = std::iter::successors(spans.at(Offset::ZERO), |span| spans.at(span.end));
         assert_eq!(chain.map(|span| span.messages).sum::<i64>(), 20_000);
-        assert!(spans.counted.len() <= SPANS_MAX);
+        assert!(spans.counted.len() <= COUNTED_RANGES_MAX);
     }
 }

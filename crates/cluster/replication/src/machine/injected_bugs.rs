@@ -1,9 +1,9 @@
-//! Bugs that tests plant in the state machine, to show that the simulation catches them.
+//! Bugs that tests inject into the state machine, to show that the simulation catches them.
 
 /// Bugs that the simulation has to find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Mutant {
-    /// The leader commits what it alone holds.
+pub(super) enum InjectedBug {
+    /// The leader commits what it alone has stored.
     LeaderCommitsAlone,
     /// The high watermark is one too high.
     HighWatermarkOneTooHigh,
@@ -13,9 +13,9 @@ pub(super) enum Mutant {
     NoTruncation,
     /// The leader believes that a follower's records are its own.
     NoEpochCheck,
-    /// A replica that the controller was asked to add does not count until the metadata has it.
-    AskedDoesNotCount,
-    /// A replica that lost its disk counts as in sync, by what its earlier process held.
+    /// A replica that was proposed for the ISR does not count until the metadata has it.
+    ProposedReplicaIsIgnored,
+    /// A replica that lost its disk counts as in sync, by what its earlier process had stored.
     LostDiskCountsAsInSync,
     /// A replica takes over metadata that is older than what it knows.
     DeposedControllerIsObeyed,
@@ -23,23 +23,23 @@ pub(super) enum Mutant {
     EligibleReplicaIsIgnored,
     /// A new process does not know what its predecessor has shown to be committed.
     RestartForgetsHighWatermark,
-    /// A follower cuts committed records for any leader.
-    CommittedRecordsAreCut,
+    /// A follower truncates committed records for any leader.
+    CommittedRecordsAreTruncated,
     /// A follower that may have missed tombstones keeps its older records.
-    UnsettledLogIsKept,
+    LogWithoutTombstonesIsKept,
 }
 
 #[cfg(test)]
 thread_local! {
-    pub(super) static PLANTED: std::cell::Cell<Option<Mutant>> = const { std::cell::Cell::new(None) };
+    pub(super) static INJECTED: std::cell::Cell<Option<InjectedBug>> = const { std::cell::Cell::new(None) };
 }
 
 #[cfg(test)]
-pub(super) fn is_planted(mutant: Mutant) -> bool {
-    PLANTED.get() == Some(mutant)
+pub(super) fn is_injected_by_test(mutant: InjectedBug) -> bool {
+    INJECTED.get() == Some(mutant)
 }
 
 #[cfg(not(test))]
-pub(super) const fn is_planted(_: Mutant) -> bool {
+pub(super) const fn is_injected_by_test(_: InjectedBug) -> bool {
     false
 }

@@ -1,5 +1,4 @@
-//! What others ask about a replica: how many there are, how far this one is, and what became of records that
-//! only the leader has to store. A backup can pause the acknowledgements.
+//! The state of a replica that others read: the number of replicas, the end of the stored records, and the acknowledgements for acks=1. A backup can pause the acknowledgements.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -31,9 +30,10 @@ impl Partition {
 
     /// Whether this node leads the partition, but fewer replicas are in sync than acks=all needs.
     #[must_use]
+    #[deprecated = "RN:pub:1164597:lacks_replicas:is_under_min_isr"]
     pub fn lacks_replicas(&self) -> bool {
-        let needed = self.min_in_sync();
-        needed > 1 && (1..needed).contains(&self.in_sync_count())
+        let min_in_sync = self.min_in_sync();
+        min_in_sync > 1 && (1..min_in_sync).contains(&self.in_sync_count())
     }
 
     /// How many replicas are in sync; 0 if this node does not lead the partition.
@@ -45,40 +45,44 @@ impl Partition {
         }
     }
 
-    /// This replica has everything below this offset, on stable storage unless the topic is relaxed.
+    /// This replica has stored all records below this offset: on stable storage, unless the topic has `durability=relaxed`.
     #[must_use]
+    #[deprecated = "RN:pub:7095473:own_end:stored_end"]
     pub fn own_end(&self) -> Offset {
-        self.ends().map_or(Offset::ZERO, |ends| ends.held)
+        self.log_ends().map_or(Offset::ZERO, |ends| ends.held)
     }
 
-    /// Pauses or resumes the high watermark and all acknowledgements.
+    /// Pauses or resumes the high watermark and all acknowledgements, as a backup does.
     pub fn set_paused(&self, is_paused: bool) {
         self.is_paused.store(is_paused, Ordering::SeqCst);
-        self.change(|replica| replica.set_paused(is_paused));
+        self.apply_event(|replica| replica.set_paused(is_paused));
+        // Producers with acks=1 do not wait for the high watermark, so nothing else wakes them.
         if !is_paused {
-            self.own_waiters.wake_all();
+            self.leader_ack_waiters.wake_all();
         }
     }
 
-    /// Like [`Partition::outcome`], for records that are acknowledged once the leader holds them (acks=1).
+    /// For acks=1: whether the leader has stored the records that were appended in `epoch` and end at `end_offset`, or why they will never be acknowledged. `None` if that is not decided yet. While a backup has paused acknowledgements, only committed records count.
     #[must_use]
+    #[deprecated = "RN:pub:9556651:outcome_here:leader_ack_outcome"]
     pub fn outcome_here(
         &self,
-        offset: Offset,
+        end_offset: Offset,
         epoch: LeaderEpoch,
     ) -> Option<Result<(), Unacknowledged>> {
-        // In this order, as in `outcome`: the epoch changes before the log is truncated.
-        let held = self.own_end();
-        let current = self.leader_epoch();
-        match machine::is_committed(offset, epoch, held, current) {
+        // The epoch is read last, because it changes before the log is truncated.
+        let stored_end = self.own_end();
+        let current_epoch = self.leader_epoch();
+        match machine::is_committed(end_offset, epoch, stored_end, current_epoch) {
             Some(true) if !self.is_paused.load(Ordering::SeqCst) => Some(Ok(())),
-            _ => self.outcome(offset, epoch),
+            _ => self.outcome(end_offset, epoch),
         }
     }
 
     /// The tasks that wait for [`Partition::own_end`]. They are woken whenever it moves.
     #[must_use]
+    #[deprecated = "RN:pub:6339601:own_waiters:leader_ack_waiters"]
     pub fn own_waiters(&self) -> &Waiters {
-        &self.own_waiters
+        &self.leader_ack_waiters
     }
 }
