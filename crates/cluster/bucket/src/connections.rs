@@ -18,18 +18,18 @@ use object_store::client::{
     HttpResponseBody, HttpService,
 };
 use parking_lot::Mutex;
-use security::web::{self, Connection, Failure};
+use security::web::{self, Connection};
 use tokio::runtime::{Builder, Runtime};
 
-use crate::refusal::printable;
-use crate::store::{BucketError, Fault, while_progressing};
+use crate::error_response::sanitize_message;
+use crate::store::{AttemptError, BucketError, run_with_stall_timeout};
 
 /// S3 closes a connection after about 20 idle seconds.
-const IDLE_MAX: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Idle connections that are kept.
-const KEPT_MAX: usize = 32;
+const IDLE_CONNECTIONS_MAX: usize = 32;
 /// No object is larger.
-const ANSWER_BYTES_MAX: usize = 1 << 30;
+const RESPONSE_BYTES_MAX: usize = 1 << 30;
 /// One thread for this many processors. That limits how much CPU the bucket traffic can take.
 const PROCESSORS_PER_THREAD: usize = 2;
 
@@ -38,14 +38,15 @@ const UNSENT_BYTES_MAX: u32 = 16 << 10;
 
 pub(crate) const CANCELLED: &str = "the request was cancelled";
 
+/// The HTTP connections to the object store and its credential endpoints, with the threads that serve them.
 #[derive(Clone, Debug)]
-pub(crate) struct Connections(Arc<Shared>);
+pub(crate) struct ConnectionPool(Arc<PoolState>);
 
 #[derive(Debug)]
-struct Shared {
-    plain: Env,
+struct PoolState {
+    plain_env: Env,
     /// The network for HTTPS, created on first use, so that a machine without CA certificates can still use an endpoint without TLS.
-    with_tls: OnceLock<Result<Env, String>>,
+    tls_env: OnceLock<Result<Env, String>>,
     idle: Mutex<Vec<IdleConnection>>,
     /// `None` only while it is dropped.
     runtime: Option<Runtime>,
@@ -57,10 +58,10 @@ struct IdleConnection {
     server: String,
     connection: Connection,
     /// The monotonic time of its last use.
-    used: Duration,
+    last_used_at: Duration,
 }
 
-impl Drop for Shared {
+impl Drop for PoolState {
     /// Shuts the runtime down in the background, because an async task may drop this and must not wait for threads.
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
@@ -69,12 +70,11 @@ impl Drop for Shared {
     }
 }
 
-impl Connections {
-    /// Creates an empty connection pool with its own runtime. A file of `authorities` is read at once, so that a wrong path fails here.
-    /// Otherwise TLS is set up at its first use.
-    pub(crate) fn new(env: &Env, authorities: Option<&Path>) -> Result<Connections, String> {
-        let with_tls = match authorities {
-            Some(_) => OnceLock::from(Ok(trusting(env, authorities)?)),
+impl ConnectionPool {
+    /// Creates an empty connection pool with its own runtime. A `ca_file` is read at once, so that a wrong path fails here. Otherwise TLS is set up at its first use.
+    pub(crate) fn new(env: &Env, ca_file: Option<&Path>) -> Result<ConnectionPool, String> {
+        let tls_env = match ca_file {
+            Some(_) => OnceLock::from(Ok(env_with_tls(env, ca_file)?)),
             None => OnceLock::new(),
         };
 
@@ -85,62 +85,74 @@ impl Connections {
             .enable_all()
             .build();
         let runtime = Some(runtime.map_err(|error| error.to_string())?);
-        Ok(Connections(Arc::new(Shared {
-            plain: env.clone(),
-            with_tls,
+        Ok(ConnectionPool(Arc::new(PoolState {
+            plain_env: env.clone(),
+            tls_env,
             idle: Mutex::default(),
             runtime,
         })))
     }
 
-    /// Runs `work` on the bucket's threads. Dropping the future cancels it. `None` if the threads have ended.
-    pub(crate) async fn on_own_threads<T: Send + 'static>(
+    /// Runs `work` on the pool's own threads, away from those that serve clients. Dropping the future cancels it. `None` if the threads have ended.
+    pub(crate) async fn run_on_pool_threads<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> Option<T> {
-        let mut running = JoinSet::new();
+        // A `JoinSet` aborts its task when it is dropped.
+        let mut tasks = JoinSet::new();
         if let Some(runtime) = &self.0.runtime {
             let _entered = runtime.enter();
-            running.spawn(work);
+            tasks.spawn(work);
         }
-        running.join_next().await?.ok()
+        tasks.join_next().await?.ok()
     }
 
-    /// Sends a request over an idle connection to its server, or over a new one, and reads the whole response.
-    async fn exchange(&self, request: HttpRequest) -> Result<HttpResponse, Fault> {
+    /// Sends a request over an idle connection to its server, or over a new one, and reads the whole response. Fails if no byte moves for too long. After a success, the connection goes back to the pool.
+    async fn round_trip(&self, request: HttpRequest) -> Result<HttpResponse, AttemptError> {
         let url = request.uri();
         let server = format!("{:?}{:?}", url.scheme(), url.authority());
         let mut connection = match self.take_idle(&server) {
             Some(connection) => connection,
-            None => while_progressing(|| 0, self.connect_to(url)).await?.map_err(classify)?,
+            // Connecting shows no progress, so the stall timeout limits all of it.
+            None => run_with_stall_timeout(|| 0, self.connect_to(url))
+                .await?
+                .map_err(classify_connection_error)?,
         };
 
         let socket = connection.socket();
         let bytes_moved = || socket.iter().flat_map(|socket| socket.traffic()).sum();
-        let response = while_progressing(bytes_moved, send(&mut connection, request)).await?;
-        let response = response.map_err(classify)?;
+        let response =
+            run_with_stall_timeout(bytes_moved, send_request(&mut connection, request)).await?;
+        let response = response.map_err(classify_connection_error)?;
 
         let mut idle = self.0.idle.lock();
-        if idle.len() < KEPT_MAX {
-            idle.push(IdleConnection { server, connection, used: self.0.plain.clock.monotonic() });
+        if idle.len() < IDLE_CONNECTIONS_MAX {
+            idle.push(IdleConnection {
+                server,
+                connection,
+                last_used_at: self.0.plain_env.clock.monotonic(),
+            });
         }
         Ok(response)
     }
 
+    /// Takes the most recently used idle connection to `server`. Also drops the idle connections that are closed or too old.
     fn take_idle(&self, server: &str) -> Option<Connection> {
         let mut idle = self.0.idle.lock();
-        let now = self.0.plain.clock.monotonic();
-        idle.retain(|IdleConnection { connection, used, .. }| {
-            now.saturating_sub(*used) < IDLE_MAX && !connection.is_closed()
+        let now = self.0.plain_env.clock.monotonic();
+        idle.retain(|IdleConnection { connection, last_used_at, .. }| {
+            now.saturating_sub(*last_used_at) < IDLE_TIMEOUT && !connection.is_closed()
         });
-        idle.iter().rposition(|it| it.server == server).map(|at| idle.remove(at).connection)
+        let index = idle.iter().rposition(|entry| entry.server == server)?;
+        Some(idle.remove(index).connection)
     }
 
-    async fn connect_to(&self, url: &Uri) -> Result<Connection, Failure> {
-        let Shared { plain, with_tls, .. } = &*self.0;
+    /// Opens a connection to the server of `url`, with TLS for `https`. Limits the kernel's send buffer, so that the socket's counters show the progress of an upload.
+    async fn connect_to(&self, url: &Uri) -> Result<Connection, web::Failure> {
+        let PoolState { plain_env, tls_env, .. } = &*self.0;
         let env = match url.scheme_str() {
-            Some("https") => with_tls.get_or_init(|| trusting(plain, None)).clone()?,
-            _ => plain.clone(),
+            Some("https") => tls_env.get_or_init(|| env_with_tls(plain_env, None)).clone()?,
+            _ => plain_env.clone(),
         };
 
         let connection = Connection::open(&env, url).await?;
@@ -151,38 +163,45 @@ impl Connections {
     }
 }
 
-async fn send(connection: &mut Connection, request: HttpRequest) -> Result<HttpResponse, Failure> {
+/// Sends a request of the `object_store` library over `connection`, and reads the whole response into memory.
+async fn send_request(
+    connection: &mut Connection,
+    request: HttpRequest,
+) -> Result<HttpResponse, web::Failure> {
     let (head, body) = request.into_parts();
     // The connection adds the host itself.
     let headers = head.headers.iter().filter(|(name, _)| *name != "host");
     let headers = headers
         .map(|(name, value)| Ok((name.as_str(), str::from_utf8(value.as_bytes())?)))
-        .collect::<Result<Vec<_>, Failure>>()?;
+        .collect::<Result<Vec<_>, web::Failure>>()?;
     let body = body.collect().await?.to_bytes();
 
     let response = connection.send(head.method.clone(), &head.uri, &headers, body).await?;
     let (head, body) = response.into_parts();
-    let body = web::body(Response::new(body), ANSWER_BYTES_MAX).await?;
+    let body = web::body(Response::new(body), RESPONSE_BYTES_MAX).await?;
     let body = HttpResponseBody::new(Full::new(body).map_err(|never| match never {}));
     Ok(Response::from_parts(head, body))
 }
 
-/// A handshake that TLS refuses, as for a certificate, is final. Every other failure of a connection can pass.
+/// Decides whether a failed connection is worth a retry. A rejected TLS handshake, as for a bad certificate, is permanent, and shows as `InvalidData`. Every other failure is transient.
 #[expect(clippy::needless_pass_by_value, reason = "for map_err")]
-fn classify(failure: Failure) -> Fault {
-    let causes = std::iter::successors(Some(&*failure as &dyn Error), |cause| (*cause).source());
-    let cause = printable(&causes.last().map(ToString::to_string).unwrap_or_default());
+fn classify_connection_error(failure: web::Failure) -> AttemptError {
+    let causes =
+        std::iter::successors(Some(&*failure as &dyn Error), |root_cause| (*root_cause).source());
+    let root_cause = sanitize_message(&causes.last().map(ToString::to_string).unwrap_or_default());
     match failure.downcast_ref::<io::Error>().map(io::Error::kind) {
-        Some(io::ErrorKind::InvalidData) => BucketError::Failed(cause).into(),
-        _ => Fault::Transient(cause),
+        Some(io::ErrorKind::InvalidData) => BucketError::Failed(root_cause).into(),
+        _ => AttemptError::Transient(root_cause),
     }
 }
 
-fn trusting(env: &Env, authorities: Option<&Path>) -> Result<Env, String> {
-    security::dial_trusting(env, authorities).map_err(|error| error.to_string())
+/// A copy of `env` that connects with TLS, and trusts the certificates in `ca_file` or else those of the system.
+fn env_with_tls(env: &Env, ca_file: Option<&Path>) -> Result<Env, String> {
+    security::dial_trusting(env, ca_file).map_err(|error| error.to_string())
 }
 
-impl HttpService for Connections {
+impl HttpService for ConnectionPool {
+    /// Sends a request of the `object_store` library on the pool's threads, and wraps a failure in the library's error type.
     fn call<'a, 'b>(
         &'a self,
         request: HttpRequest,
@@ -191,17 +210,19 @@ impl HttpService for Connections {
         'a: 'b,
         Self: 'b,
     {
-        let failure = |fault: Fault| HttpError::new(HttpErrorKind::Request, fault);
-        let connections = self.clone();
+        let to_http_error = |error: AttemptError| HttpError::new(HttpErrorKind::Request, error);
+        let pool = self.clone();
         Box::pin(async move {
-            let answer =
-                self.on_own_threads(async move { connections.exchange(request).await }).await;
-            answer.unwrap_or_else(|| Err(Fault::Transient(CANCELLED.to_owned()))).map_err(failure)
+            let result =
+                self.run_on_pool_threads(async move { pool.round_trip(request).await }).await;
+            result
+                .unwrap_or_else(|| Err(AttemptError::Transient(CANCELLED.to_owned())))
+                .map_err(to_http_error)
         })
     }
 }
 
-impl HttpConnector for Connections {
+impl HttpConnector for ConnectionPool {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
         Ok(HttpClient::new(self.clone()))
     }

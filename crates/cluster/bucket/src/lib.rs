@@ -1,13 +1,11 @@
 //! A [`Bucket`] stores whole objects by name, in S3 or in a directory.
 //!
-//! Most callers name an object after its content. So a write may be repeated, or land after its caller has timed out, and the store
-//! needs no conditional writes. An attempt lasts for as long as it makes progress. A request is retried with exponential backoff, unless the store has
-//! refused it for good.
+//! Most callers name an object after its content. So a write may be repeated, or land after its caller has timed out, and the store needs no conditional writes. An attempt lasts for as long as it makes progress. A request is retried with exponential backoff, unless the error is permanent.
 
 mod connections;
 mod container;
 mod directory;
-mod refusal;
+mod error_response;
 mod s3;
 mod store;
 
@@ -21,18 +19,20 @@ use env::{Backoff, Env};
 use parking_lot::Mutex;
 
 pub use crate::store::BucketError;
-use crate::store::{Fault, Request, SILENCE_MAX, Store};
+use crate::store::{AttemptError, AttemptFuture, STALL_TIMEOUT, Store, WriteMode};
 
 /// The pauses between two attempts double from the first to the longest.
-const FIRST_PAUSE: Duration = Duration::from_millis(50);
-const LONGEST_PAUSE: Duration = Duration::from_secs(10);
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// How long a request is retried by default. A node then reports the failure on its health page, and tries again in its next cycle.
+#[deprecated = "RN:pub:8336939:SHORT_PATIENCE:DEFAULT_RETRY_TIMEOUT"]
 pub const SHORT_PATIENCE: Duration = Duration::from_secs(1);
 /// Objects in one request to delete, which is the limit of S3.
-const DELETED_AT_ONCE: usize = 1_000;
+const DELETE_BATCH_MAX: usize = 1_000;
 
 /// Counters of the traffic with a bucket since the process started.
 #[derive(Debug, Default)]
+#[deprecated = "RN:pub:3649980:Traffic:BucketTraffic"]
 pub struct Traffic {
     /// The size of the stored objects.
     pub bytes_written: AtomicU64,
@@ -41,17 +41,18 @@ pub struct Traffic {
     /// Attempts that have failed.
     pub failures: AtomicU64,
     /// The cause of the latest failed attempt, if its request has waited for longer than [`SHORT_PATIENCE`].
+    #[deprecated = "RN:pub:685690:waiting_for:slow_request_cause"]
     pub waiting_for: Mutex<Option<String>>,
 }
 
-/// An object store. The names of objects have `/` between folders. Cheap to clone.
+/// An object store. The names of objects are paths with `/` as the separator. Cheap to clone.
 #[derive(Clone)]
 pub struct Bucket {
     store: Arc<dyn Store>,
     url: Arc<str>,
     traffic: Arc<Traffic>,
     env: Env,
-    patience: Duration,
+    retry_timeout: Duration,
 }
 
 impl std::fmt::Debug for Bucket {
@@ -61,14 +62,16 @@ impl std::fmt::Debug for Bucket {
 }
 
 impl Bucket {
-    /// Checks the settings, and sends no request yet. The error says what to change.
+    /// Creates the client for the S3 bucket or the directory that the URL in `config` names. It checks the settings, and sends no request yet. The error says what to change.
     pub fn open(env: &Env, config: &BucketConfig) -> Result<Bucket, String> {
         let url = config.url.trim();
-        let (scheme, rest) = url.split_once("://").unwrap_or_default();
+        let (scheme, location) = url.split_once("://").unwrap_or_default();
         let store: Arc<dyn Store> =
             match scheme.to_ascii_lowercase().as_str() {
-                "s3" => Arc::new(s3::S3::open(env, config, rest)?),
-                "file" if rest.starts_with('/') => Arc::new(directory::Directory::new(env, rest)),
+                "s3" => Arc::new(s3::S3::open(env, config, location)?),
+                "file" if location.starts_with('/') => {
+                    Arc::new(directory::DirectoryStore::new(env, location))
+                }
                 _ => return Err(
                     "the URL of a bucket is s3://BUCKET/PREFIX, or file:///PATH with three slashes"
                         .to_owned(),
@@ -80,27 +83,29 @@ impl Bucket {
             url: url.trim_end_matches('/').into(),
             traffic: Arc::default(),
             env: env.clone(),
-            patience: SHORT_PATIENCE,
+            retry_timeout: SHORT_PATIENCE,
         })
     }
 
-    /// A handle to this bucket that retries a request for `patience` after its first failure.
+    /// A handle to this bucket that retries a request for `retry_timeout` after its first failure.
     #[must_use]
-    pub fn with_patience(&self, patience: Duration) -> Bucket {
-        Bucket { patience, ..self.clone() }
+    #[deprecated = "RN:pub:4834156:with_patience:with_retry_timeout"]
+    pub fn with_patience(&self, retry_timeout: Duration) -> Bucket {
+        Bucket { retry_timeout, ..self.clone() }
     }
 
     /// A handle to this bucket that creates a missing directory for its owner only. An existing directory keeps its permissions.
     #[must_use]
     pub fn with_private_root(&self) -> Bucket {
-        let store = self.store.private().unwrap_or_else(|| self.store.clone());
+        let store = self.store.with_private_root().unwrap_or_else(|| self.store.clone());
         Bucket { store, ..self.clone() }
     }
 
-    /// How long its requests are repeated.
+    /// How long a request is retried after its first failure.
     #[must_use]
+    #[deprecated = "RN:pub:8425629:patience:retry_timeout"]
     pub fn patience(&self) -> Duration {
-        self.patience
+        self.retry_timeout
     }
 
     /// Its URL, which has no secret.
@@ -119,19 +124,20 @@ impl Bucket {
     #[env::boxed]
     pub async fn put(&self, name: &str, content: Bytes) -> Result<(), BucketError> {
         let bytes = content.len() as u64;
-        self.attempt(&|| self.store.put(name, content.clone(), false)).await?;
+        self.with_retries(&|| self.store.put(name, content.clone(), WriteMode::Overwrite)).await?;
         self.traffic.bytes_written.fetch_add(bytes, Ordering::Relaxed);
         Ok(())
     }
 
-    /// Stores an object, and reads it back. Some stores accept a wrong checksum.
+    /// Stores an object, reads it back, and fails unless the content is the same. A checksum is not enough, because some stores accept a wrong one.
     #[env::boxed]
     pub async fn put_verified(&self, name: &str, content: Bytes) -> Result<(), BucketError> {
         self.put(name, content.clone()).await?;
         let is_same = match self.get(name, content.len() as u64).await {
             // The comparison would hold up a thread that serves clients.
             Ok(stored) => env::blocking(move || stored == content).await.unwrap_or(false),
-            Err(failed @ BucketError::Failed(_)) => return Err(failed),
+            Err(error @ BucketError::Failed(_)) => return Err(error),
+            // The object is missing, or larger than what was stored.
             Err(_) => false,
         };
         if is_same {
@@ -143,11 +149,14 @@ impl Bucket {
 
     /// Stores an object whose name does not follow from its content. Returns false if a different object already has the name.
     #[env::boxed]
+    #[deprecated = "RN:pub:1105199:put_new:put_if_absent"]
     pub async fn put_new(&self, name: &str, content: Bytes) -> Result<bool, BucketError> {
         let bytes = content.len() as u64;
-        self.attempt(&|| self.store.put(name, content.clone(), true)).await?;
+        self.with_retries(&|| self.store.put(name, content.clone(), WriteMode::KeepExisting))
+            .await?;
         // Compare the content: an attempt that timed out may have stored the object, so that the retry found the name taken.
         match self.get(name, bytes).await {
+            // The stored object is larger than `content`.
             Err(BucketError::Damaged(_)) => Ok(false),
             stored => Ok(stored? == content),
         }
@@ -156,53 +165,59 @@ impl Bucket {
     /// Reads an object. One with more than `bytes_max` is damaged.
     #[env::boxed]
     pub async fn get(&self, name: &str, bytes_max: u64) -> Result<Bytes, BucketError> {
-        let content = self.attempt(&|| self.store.get(name, bytes_max)).await?;
+        let content = self.with_retries(&|| self.store.get(name, bytes_max)).await?;
         self.traffic.bytes_read.fetch_add(content.len() as u64, Ordering::Relaxed);
         Ok(content)
     }
 
-    /// The whole names of the first objects in a folder and below it. Most stores sort them by their bytes.
+    /// The full names of up to `count_max` objects below `prefix`, at any depth. Most stores sort them by their bytes.
     #[env::boxed]
-    pub async fn list(&self, folder: &str, count_max: usize) -> Result<Vec<String>, BucketError> {
-        self.attempt(&|| self.store.list(folder, count_max)).await
+    pub async fn list(&self, prefix: &str, count_max: usize) -> Result<Vec<String>, BucketError> {
+        self.with_retries(&|| self.store.list(prefix, count_max)).await
     }
 
     /// Deletes objects. They need not exist.
     #[env::boxed]
     pub async fn delete(&self, names: &[String]) -> Result<(), BucketError> {
-        for some in names.chunks(DELETED_AT_ONCE) {
-            self.attempt(&|| self.store.delete(some)).await?;
+        for batch in names.chunks(DELETE_BATCH_MAX) {
+            self.with_retries(&|| self.store.delete(batch)).await?;
         }
         Ok(())
     }
 
-    /// Runs `request`, and retries transient failures with backoff for as long as `patience` allows.
-    async fn attempt<'a, T>(
+    /// Runs `request`, and retries transient failures with backoff until the retry timeout has passed. Counts the failed attempts, and publishes the cause of a slow request for the health page.
+    async fn with_retries<'a, T>(
         &self,
-        request: &(dyn Fn() -> Request<'a, T> + Sync),
+        request: &(dyn Fn() -> AttemptFuture<'a, T> + Sync),
     ) -> Result<T, BucketError> {
         let mut backoff = None;
         loop {
-            let fault = match request().await {
-                Ok(answer) => return Ok(answer),
-                Err(fault) => fault,
+            let failure = match request().await {
+                Ok(value) => return Ok(value),
+                Err(failure) => failure,
             };
-            let has_hung = matches!(fault, Fault::Silent);
-            let (cause, is_transient) = match fault {
-                Fault::Final(BucketError::Failed(cause)) => (cause, false),
-                Fault::Final(error) => return Err(error),
-                Fault::Transient(cause) => (cause, true),
-                Fault::Silent => (fault.to_string(), self.patience > SILENCE_MAX),
+            let has_stalled = matches!(failure, AttemptError::Stalled);
+            let (cause, is_transient) = match failure {
+                AttemptError::Permanent(BucketError::Failed(cause)) => (cause, false),
+                // A missing or damaged object is a result, and no failure of the store.
+                AttemptError::Permanent(error) => return Err(error),
+                AttemptError::Transient(cause) => (cause, true),
+                // A stalled attempt has already taken longer than a short retry timeout allows.
+                AttemptError::Stalled => (failure.to_string(), self.retry_timeout > STALL_TIMEOUT),
             };
             self.traffic.failures.fetch_add(1, Ordering::Relaxed);
 
             let backoff = backoff.get_or_insert_with(|| {
-                Backoff::new(&self.env, FIRST_PAUSE, LONGEST_PAUSE, self.patience)
+                Backoff::new(&self.env, BACKOFF_MIN, BACKOFF_MAX, self.retry_timeout)
             });
-            if has_hung || self.patience.saturating_sub(backoff.left()) > SHORT_PATIENCE {
+            if has_stalled || self.retry_timeout.saturating_sub(backoff.left()) > SHORT_PATIENCE {
                 *self.traffic.waiting_for.lock() = Some(cause.clone());
             }
-            if !is_transient || !backoff.wait().await {
+            if !is_transient {
+                return Err(BucketError::Failed(cause));
+            }
+            let has_time_left = backoff.wait().await;
+            if !has_time_left {
                 return Err(BucketError::Failed(cause));
             }
         }

@@ -47,11 +47,13 @@ fn half_a_login_never_leads_to_the_metadata_address() {
         "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
     ] {
         let variable = |name: &str| Some(if name == given { "x" } else { " " }.to_owned());
-        assert!(s3::login(&BucketLogin::Environment, &variable).is_err(), "{given}");
+        assert!(s3::credential_settings(&BucketLogin::Environment, &variable).is_err(), "{given}");
     }
     assert!(
-        s3::login(&BucketLogin::Keys(String::new(), Secret::default()), &|_| Some("x".to_owned()))
-            .is_err()
+        s3::credential_settings(&BucketLogin::Keys(String::new(), Secret::default()), &|_| Some(
+            "x".to_owned()
+        ))
+        .is_err()
     );
 }
 
@@ -82,7 +84,7 @@ fn settings_come_before_the_variables_of_aws() {
         _ => Some(String::new()),
     };
     let check = |config: BucketConfig, expected: &str| {
-        let address = s3::Address::of(&config, "logs", &variable).unwrap();
+        let address = s3::BucketAddress::resolve(&config, "logs", &variable).unwrap();
         assert_eq!(format!("{} {}", address.region, address.endpoint.unwrap()), expected);
     };
 
@@ -100,8 +102,8 @@ fn settings_come_before_the_variables_of_aws() {
 async fn a_transfer_lasts_while_it_progresses_and_fails_soon_after_it_stops() {
     let start = env::clock::Deadline::after(Duration::ZERO);
     let progress = || start.elapsed().as_secs().min(3_600) / 20;
-    let outcome = store::while_progressing(progress, std::future::pending::<()>()).await;
-    assert!(matches!(outcome, Err(Fault::Silent)));
+    let outcome = store::run_with_stall_timeout(progress, std::future::pending::<()>()).await;
+    assert!(matches!(outcome, Err(AttemptError::Stalled)));
     assert_eq!(start.elapsed().as_secs(), 3_630);
 }
 

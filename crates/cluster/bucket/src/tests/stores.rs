@@ -11,7 +11,7 @@ use object_store::CredentialProvider;
 use object_store::aws::AmazonS3ConfigKey as Key;
 
 use super::*;
-use crate::connections::Connections;
+use crate::connections::ConnectionPool;
 use crate::container::ContainerCredentials;
 
 /// A server on loopback that gives the answers of a script in turn.
@@ -171,7 +171,7 @@ async fn a_container_with_only_a_url_gets_its_own_credentials() {
     };
     let server =
         Server::start(&[(200, &answer("expired", 1971)), (200, &answer("fresh", 2999))]).await;
-    let connections = Connections::new(&server.env, None).unwrap();
+    let connections = ConnectionPool::new(&server.env, None).unwrap();
     let provider = ContainerCredentials::new(
         &server.env,
         &connections,
