@@ -1,14 +1,14 @@
-//! The handlers, by subject. The comments on their types become part of the OpenAPI document.
+//! The handlers, by subject. The comments on their `JsonSchema` types become part of the OpenAPI document.
 
 pub(crate) mod access;
 pub(crate) mod balance;
 mod batches;
 pub(crate) mod cluster;
+pub(crate) mod dead_letters;
 pub mod encoding;
 pub mod follow;
 pub(crate) mod groups;
 pub(crate) mod insight;
-pub(crate) mod letters;
 pub(crate) mod monitoring;
 pub mod page;
 pub mod produce;

@@ -17,10 +17,10 @@ use listeners::Tasks;
 use tokio::sync::Semaphore;
 
 use crate::api::encoding::Choices;
+use crate::auth::{AuthCache, Peer};
 use crate::error::{Error, Result, internal, invalid, no_such};
-use crate::login::{Logins, Peer};
+use crate::fair_semaphore::FairSemaphore;
 use crate::reading::decoding::Decoder;
-use crate::slots::Slots;
 
 /// The client id of all HTTP requests, for quotas.
 pub(crate) const CLIENT_ID: &str = "http";
@@ -28,8 +28,9 @@ pub(crate) const CLIENT_ID: &str = "http";
 /// The schema registry, as the API uses it.
 pub trait SchemaRegistry: Sync {
     /// The function that formats errors for the registry's clients, if `path` belongs to the registry.
+    #[deprecated = "RN:pub:6545150:failure_for:error_formatter"]
     fn failure_for(&self, path: &str) -> Option<fn(Error) -> Response>;
-    /// Reads records by their schemas, with the rights of a caller.
+    /// Reads records by their schemas, with the permissions of a caller.
     fn decoder(&self, agent: &Agent) -> Box<dyn Decoder>;
     /// Turns the JSON keys and values of new records into payloads of a schema.
     fn encode<'a>(
@@ -41,24 +42,26 @@ pub trait SchemaRegistry: Sync {
 }
 
 /// What all requests share.
+#[deprecated = "RN:pub:6605459:App:AppState"]
 pub struct App {
     /// The gateway to the cluster.
     pub gateway: Arc<Gateway>,
     pub(crate) config: HttpConfig,
-    pub(crate) logins: Logins,
-    pub(crate) body_bytes: Slots,
-    pub(crate) changes: Slots,
-    pub(crate) searches: Slots,
-    pub(crate) streams: broker::security::Pool,
+    pub(crate) auth_cache: AuthCache,
+    /// Limits the memory of large request bodies.
+    pub(crate) body_memory: FairSemaphore,
+    pub(crate) change_permits: FairSemaphore,
+    pub(crate) search_permits: FairSemaphore,
+    pub(crate) stream_permits: broker::security::Pool,
     /// The process's limit on open files.
     pub open_files_max: usize,
     pub(crate) registry: Option<&'static dyn SchemaRegistry>,
-    /// See [`Additions::alone`](crate::routes::Additions::alone).
-    pub(crate) alone: Option<fn(Error) -> Response>,
-    /// The OpenAPI document, written when it is first wanted.
+    /// Set for a server that only imitates the API of another product. Formats errors as its clients expect.
+    pub(crate) standalone_error_formatter: Option<fn(Error) -> Response>,
+    /// The OpenAPI document, written when it is first requested.
     pub(crate) openapi: LazyLock<String, Box<dyn FnOnce() -> String + Send>>,
-    pub(crate) workers: Arc<Semaphore>,
-    pub(crate) is_leaving: AtomicBool,
+    pub(crate) worker_permits: Arc<Semaphore>,
+    pub(crate) is_stopping: AtomicBool,
     /// Whether a probe has found all replicas of this node in sync.
     pub(crate) has_caught_up: AtomicBool,
     pub(crate) tasks: Tasks,
@@ -66,16 +69,18 @@ pub struct App {
 
 impl App {
     /// Runs CPU-heavy work on a blocking thread, so that it does not hold up connections. Waits if all workers are busy.
+    #[deprecated = "RN:pub:7875310:work:run_blocking"]
     pub async fn work<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let permit = self.workers.clone().acquire_owned().await;
-        let done = env::blocking(move || {
+        let permit = self.worker_permits.clone().acquire_owned().await;
+        let task = env::blocking(move || {
+            // The permit moves into the thread, which goes on even if the request is cancelled.
             let _permit = permit;
             work()
         });
-        done.await.map_err(internal)?
+        task.await.map_err(internal)?
     }
 }
 
@@ -86,10 +91,10 @@ pub struct Call {
     /// The request line and the headers.
     pub head: Parts,
     pub(crate) peer: Peer,
-    /// Acts for its caller.
+    /// The cluster as the request's caller may use it.
     pub agent: Agent,
-    /// The decoded parts of the path, by their names in the route.
-    pub(crate) names: Vec<(String, String)>,
+    /// The names and the decoded values of the path parameters.
+    pub(crate) path_params: Vec<(String, String)>,
 }
 
 impl Call {
@@ -98,9 +103,11 @@ impl Call {
         &self.app.gateway
     }
 
-    /// Reads records by their schemas, with the rights of the caller.
+    /// Reads records by their schemas, with the permissions of the caller.
     pub(crate) fn decoder(&self) -> Box<dyn Decoder> {
-        self.app.registry.map_or_else(|| Box::new(()) as _, |it| it.decoder(&self.agent))
+        self.app
+            .registry
+            .map_or_else(|| Box::new(()) as _, |registry| registry.decoder(&self.agent))
     }
 
     /// The user whose per-user limits the request counts against. `None` without authentication.
@@ -108,35 +115,38 @@ impl Call {
         self.agent.caller().user()
     }
 
-    /// The value of the path parameter `part`. Empty if the route has no such parameter.
-    pub fn name(&self, part: &str) -> &str {
-        self.names.iter().find(|(it, _)| it == part).map_or("", |(_, name)| name)
+    /// The value of the path parameter `name`. Empty if the route has no such parameter.
+    #[deprecated = "RN:pub:8996006:name:path_param"]
+    pub fn name(&self, name: &str) -> &str {
+        self.path_params.iter().find(|(key, _)| key == name).map_or("", |(_, value)| value)
     }
 
-    pub(crate) fn number<T: FromStr>(&self, part: &str) -> Result<T> {
+    pub(crate) fn integer_path_param<T: FromStr>(&self, part: &str) -> Result<T> {
         self.name(part).parse().map_err(|_| invalid(format!("The {part} must be a whole number.")))
     }
 
     /// The topic in the path.
+    #[deprecated = "RN:pub:9200100:topic:path_topic"]
     pub fn topic(&self) -> Result<Arc<TopicImage>> {
-        self.topic_named(self.name("topic"))
+        self.find_topic(self.name("topic"))
     }
 
-    pub(crate) fn topic_named(&self, name: &str) -> Result<Arc<TopicImage>> {
+    pub(crate) fn find_topic(&self, name: &str) -> Result<Arc<TopicImage>> {
         self.gateway().image().topic(name).cloned().ok_or_else(|| no_such("topic", name))
     }
 
-    /// Fails unless the caller has the permission. A refusal goes to the audit log.
+    /// Fails unless the caller has the permission. A denial goes to the audit log.
     pub fn require(&self, action: Action, resource: Resource<'_>) -> Result<()> {
         Ok(self.agent.require(action, resource)?)
     }
 
     /// Whether the caller has the permission. For lists, which leave out the rest silently.
+    #[deprecated = "RN:pub:4824241:may:is_allowed"]
     pub fn may(&self, action: Action, resource: Resource<'_>) -> bool {
         self.agent.may(action, resource)
     }
 
-    pub(crate) fn sees_topic(&self, name: &str) -> bool {
+    pub(crate) fn can_describe_topic(&self, name: &str) -> bool {
         self.may(Action::Describe, Resource::topic(name))
     }
 }

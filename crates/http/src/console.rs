@@ -15,9 +15,10 @@ use crate::response::{header, set, typed};
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// A file that the binary carries.
+#[deprecated = "RN:pub:4685698:File:StaticFile"]
 pub struct File {
     name: &'static str,
-    media: &'static str,
+    media_type: &'static str,
     content: &'static [u8],
 }
 
@@ -25,7 +26,7 @@ macro_rules! embed {
     ($name:literal, $media:literal) => {
         File {
             name: $name,
-            media: $media,
+            media_type: $media,
             content: include_bytes!(concat!("../console/dist/", $name)),
         }
     };
@@ -46,7 +47,7 @@ impl File {
         self.name.trim_end_matches("index.html")
     }
 
-    /// Answers a request for this file, from `http.console.dir` if that is set. Answers 304 if the client's ETag matches.
+    /// Responds with this file: the embedded one, or that in `http.console.dir` if that is set. Responds with 304 if the client's ETag matches.
     pub fn serve(&self, app: &App, headers: &HeaderMap) -> Response {
         let read =
             |dir| app.gateway.env().disk.read(&Path::new(dir).join(self.name), FILE_BYTES_MAX);
@@ -62,12 +63,14 @@ impl File {
 
         let mut hash = DefaultHasher::new();
         hash.write(&content);
-        let tag = format!("\"{:x}\"", hash.finish());
+        let etag = format!("\"{:x}\"", hash.finish());
         let mut response = match header(headers, "if-none-match") {
-            Some(known) if known.contains(&tag) => StatusCode::NOT_MODIFIED.into_response(),
-            _ => typed(self.media, content.into()),
+            Some(client_etags) if client_etags.contains(&etag) => {
+                StatusCode::NOT_MODIFIED.into_response()
+            }
+            _ => typed(self.media_type, content.into()),
         };
-        set(&mut response, "etag", &tag);
+        set(&mut response, "etag", &etag);
         response
     }
 }

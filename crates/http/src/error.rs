@@ -55,7 +55,8 @@ pub(crate) struct Failure {
 }
 
 impl Code {
-    /// Builds an error with this code. Logs and counts it as a refusal if a limit caused it.
+    /// Builds an error with this code. Logs and counts it as a rejected request if a limit caused it.
+    #[deprecated = "RN:pub:1851127:says:with_message"]
     pub fn says(self, message: impl Display) -> Error {
         if matches!(self, Code::TooLarge | Code::Busy) {
             broker::refusals::note("http", &message);
@@ -63,7 +64,7 @@ impl Code {
         Error { code: self, message: message.to_string(), field: None }
     }
 
-    /// Its HTTP status.
+    /// The HTTP status of an error with this code.
     pub fn status(self) -> StatusCode {
         match self {
             Code::Invalid | Code::BadField => StatusCode::BAD_REQUEST,
@@ -86,7 +87,7 @@ impl Code {
 }
 
 impl Error {
-    /// The answer for the client.
+    /// The response for the client.
     pub fn respond(self) -> Response {
         json(self.code.status(), &Failure { error: self })
     }
@@ -102,12 +103,13 @@ pub fn internal(cause: impl Display) -> Error {
     Code::Internal.says(format!("The broker failed: {cause}"))
 }
 
-/// The failure to find something by its name.
+/// The error for something that does not exist, such as a topic.
 pub fn no_such(kind: &str, name: impl Display) -> Error {
     Code::NotFound.says(format!("There is no {kind} '{name}'."))
 }
 
 impl From<gateway::Error> for Error {
+    /// Maps an error of the protocol-independent gateway to the HTTP API's code, and keeps its message.
     fn from(gateway::Error { kind, message }: gateway::Error) -> Error {
         let code = match kind {
             Kind::Invalid | Kind::BadTime | Kind::BadGroup | Kind::BadFilter | Kind::OutOfRange => {

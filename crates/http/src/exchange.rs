@@ -22,7 +22,7 @@ pub trait Input: Sized + Send + 'static {
 
 /// What a handler returns.
 pub trait Output: 'static {
-    /// The answer for the client.
+    /// The response for the client.
     fn respond(self) -> Response;
     /// Adds it to the OpenAPI document.
     fn describe(_: &mut Operation<'_>) {}
@@ -35,7 +35,7 @@ pub struct Query<T>(pub T);
 pub struct Json<T>(pub T);
 
 impl Input for () {
-    /// Refuses parameters, because ignoring a `dry_run` would do harm.
+    /// For a route without input. Rejects URL parameters, because ignoring a `dry_run` would do harm.
     fn read(head: &Parts, _: Bytes) -> Result<()> {
         match head.uri.query() {
             None | Some("") => Ok(()),
@@ -45,9 +45,10 @@ impl Input for () {
 }
 
 /// Reads the parameters in the URL.
+#[deprecated = "RN:pub:5770242:query:parse_query"]
 pub fn query<T: DeserializeOwned>(head: &Parts) -> Result<T> {
     let parsed = axum::extract::Query::try_from_uri(&head.uri);
-    parsed.map(|it| it.0).map_err(|error| invalid(error.body_text()))
+    parsed.map(|query| query.0).map_err(|error| invalid(error.body_text()))
 }
 
 impl<T: DeserializeOwned + JsonSchema + Send + 'static> Input for Query<T> {
@@ -62,8 +63,9 @@ impl<T: DeserializeOwned + JsonSchema + Send + 'static> Input for Query<T> {
 
 impl<T: DeserializeOwned + JsonSchema + Send + 'static> Input for Json<T> {
     fn read(head: &Parts, body: Bytes) -> Result<Self> {
+        // Rejects URL parameters.
         <()>::read(head, Bytes::new())?;
-        Json::of_body(head, &body)
+        Json::from_body(head, &body)
     }
 
     fn describe(operation: &mut Operation<'_>) {
@@ -77,7 +79,7 @@ where
     T: DeserializeOwned + JsonSchema + Send + 'static,
 {
     fn read(head: &Parts, body: Bytes) -> Result<Self> {
-        Ok((Query(query(head)?), Json::of_body(head, &body)?))
+        Ok((Query(query(head)?), Json::from_body(head, &body)?))
     }
 
     fn describe(operation: &mut Operation<'_>) {
@@ -87,9 +89,11 @@ where
 }
 
 impl<T: DeserializeOwned> Json<T> {
-    fn of_body(head: &Parts, body: &[u8]) -> Result<Self> {
-        let media = header(&head.headers, "content-type").and_then(|it| it.split(';').next());
-        if !media.is_some_and(|it| it.trim().eq_ignore_ascii_case(JSON)) {
+    /// Parses a request body, which has to be a JSON object with the content type `application/json`.
+    fn from_body(head: &Parts, body: &[u8]) -> Result<Self> {
+        let media_type = header(&head.headers, "content-type")
+            .and_then(|content_type| content_type.split(';').next());
+        if !media_type.is_some_and(|media_type| media_type.trim().eq_ignore_ascii_case(JSON)) {
             return Err(Code::UnsupportedType.says(
                 "Send the body with 'Content-Type: application/json', as 'curl --json' does.",
             ));
@@ -111,7 +115,7 @@ impl Output for () {
     }
 
     fn describe(operation: &mut Operation<'_>) {
-        operation.answers_nothing();
+        operation.returns_nothing();
     }
 }
 
@@ -121,7 +125,7 @@ impl<T: Serialize + JsonSchema + 'static> Output for Json<T> {
     }
 
     fn describe(operation: &mut Operation<'_>) {
-        operation.answers_json("200", |schemas| schemas.subschema_for::<T>());
+        operation.returns_json("200", |schemas| schemas.subschema_for::<T>());
     }
 }
 
@@ -131,7 +135,7 @@ impl<T: Serialize + JsonSchema + 'static> Output for (StatusCode, T) {
     }
 
     fn describe(operation: &mut Operation<'_>) {
-        operation.answers_json("2XX", |schemas| schemas.subschema_for::<T>());
+        operation.returns_json("2XX", |schemas| schemas.subschema_for::<T>());
     }
 }
 

@@ -3,31 +3,31 @@
 use serde_json::{Value, json};
 
 use crate::error::Failure;
-use crate::operation::{Operation, settings};
+use crate::operation::{Operation, schema_settings};
 use crate::response::JSON;
 use crate::routes::{Need, Route, Routes};
 use crate::table;
 
-/// The document for the common routes and some more.
+/// Builds the OpenAPI document for the common routes and `additional_routes`.
 #[must_use]
-pub fn document(more: &[Routes]) -> Value {
-    let mut requests = settings().into_generator();
-    let mut responses = settings().for_serialize().into_generator();
+pub fn document(additional_routes: &[Routes]) -> Value {
+    let mut request_schemas = schema_settings().into_generator();
+    let mut response_schemas = schema_settings().for_serialize().into_generator();
     let mut paths = json!({});
-    for route in table::all(more) {
+    for route in table::all_routes(additional_routes) {
         let operation = Operation {
             value: Value::Null,
             parameters: Vec::new(),
-            requests: &mut requests,
-            responses: &mut responses,
+            request_schemas: &mut request_schemas,
+            response_schemas: &mut response_schemas,
         };
         paths[&route.path][route.method.as_str().to_ascii_lowercase()] = operation.describe(&route);
     }
 
-    let failure = responses.subschema_for::<Failure>();
+    let failure = response_schemas.subschema_for::<Failure>();
     // A type that goes both ways gets the schema of requests, in which fewer fields are required.
-    let mut schemas = responses.take_definitions(true);
-    schemas.extend(requests.take_definitions(true));
+    let mut schemas = response_schemas.take_definitions(true);
+    schemas.extend(request_schemas.take_definitions(true));
     json!({
         "openapi": "3.1.0",
         "info": { "title": "Walser", "version": "1", "description": "Times are milliseconds since 1970. A broker without authentication needs no credentials." },
@@ -68,9 +68,9 @@ impl Operation<'_> {
             }));
         }
 
-        if let Some(media) = route.media {
+        if let Some(media_type) = route.media {
             self.value["responses"]["200"] =
-                json!({ "description": "Done.", "content": { media: {} } });
+                json!({ "description": "Done.", "content": { media_type: {} } });
         }
 
         match route.need {

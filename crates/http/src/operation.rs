@@ -6,29 +6,32 @@ use serde_json::{Value, json};
 
 use crate::response::{BINARY, JSON};
 
-pub(crate) type SchemaOf = fn(&mut SchemaGenerator) -> Schema;
+pub(crate) type SchemaFn = fn(&mut SchemaGenerator) -> Schema;
 
 /// The description of one route while it is written.
 pub struct Operation<'a> {
     pub(crate) value: Value,
     pub(crate) parameters: Vec<Value>,
-    pub(crate) requests: &'a mut SchemaGenerator,
-    pub(crate) responses: &'a mut SchemaGenerator,
+    pub(crate) request_schemas: &'a mut SchemaGenerator,
+    pub(crate) response_schemas: &'a mut SchemaGenerator,
 }
 
 impl Operation<'_> {
-    /// The route has parameters in its URL.
-    pub fn takes_query(&mut self, schema: SchemaOf) {
-        let schema =
-            schema(&mut settings().with(|it| it.inline_subschemas = true).into_generator())
-                .to_value();
+    /// Adds each field of `schema` to this OpenAPI operation as a query parameter.
+    pub fn takes_query(&mut self, schema: SchemaFn) {
+        let schema = schema(
+            &mut schema_settings()
+                .with(|settings| settings.inline_subschemas = true)
+                .into_generator(),
+        )
+        .to_value();
         for (name, field) in schema["properties"].as_object().into_iter().flatten() {
             let required =
-                schema["required"].as_array().is_some_and(|all| all.contains(&json!(name)));
+                schema["required"].as_array().is_some_and(|names| names.contains(&json!(name)));
             let mut field = field.clone();
-            // A URL cannot say null.
-            if let Some(kind) = field["type"].get(0).cloned() {
-                field["type"] = kind;
+            // An optional field has the types `[TYPE, "null"]`, but a URL cannot say null.
+            if let Some(first_type) = field["type"].get(0).cloned() {
+                field["type"] = first_type;
             }
             self.parameters.push(
                 json!({ "name": name, "in": "query", "required": required, "schema": field }),
@@ -36,9 +39,8 @@ impl Operation<'_> {
         }
     }
 
-    pub(crate) fn takes_json(&mut self, schema: SchemaOf) {
-        self.value["requestBody"] =
-            json!({ "required": true, "content": { JSON: { "schema": schema(self.requests) } } });
+    pub(crate) fn takes_json(&mut self, schema: SchemaFn) {
+        self.value["requestBody"] = json!({ "required": true, "content": { JSON: { "schema": schema(self.request_schemas) } } });
     }
 
     /// The route takes any body.
@@ -46,15 +48,16 @@ impl Operation<'_> {
         self.value["requestBody"] = json!({ "content": { BINARY: { "schema": { "type": "string", "format": "binary" } } } });
     }
 
-    pub(crate) fn answers_nothing(&mut self) {
+    pub(crate) fn returns_nothing(&mut self) {
         self.value["responses"]["204"] = json!({ "description": "Done." });
     }
 
-    pub(crate) fn answers_json(&mut self, status: &str, schema: SchemaOf) {
-        self.value["responses"][status] = json!({ "description": "Done.", "content": { JSON: { "schema": schema(self.responses) } } });
+    pub(crate) fn returns_json(&mut self, status: &str, schema: SchemaFn) {
+        self.value["responses"][status] = json!({ "description": "Done.", "content": { JSON: { "schema": schema(self.response_schemas) } } });
     }
 }
 
-pub(crate) fn settings() -> SchemaSettings {
-    SchemaSettings::draft2020_12().with(|it| it.definitions_path = "/components/schemas".into())
+pub(crate) fn schema_settings() -> SchemaSettings {
+    SchemaSettings::draft2020_12()
+        .with(|settings| settings.definitions_path = "/components/schemas".into())
 }

@@ -1,50 +1,70 @@
 //! Keeps other web pages in the user's browser away from the API.
 //!
-//! A page can send requests to loopback in two ways. It can name the address, and then the browser marks the
-//! request as foreign. Or it can point its own host name there (DNS rebinding), and then `Host` has that name.
-//! The second way carries no cookie, so it matters only to a broker without a login.
+//! A page can send requests to loopback in two ways. It can name the address, and then the browser marks the request as cross-origin. Or it can point its own host name there (DNS rebinding), and then `Host` has that name. The second way carries no cookie, so it matters only to a broker without authentication.
 
 use std::net::IpAddr;
 
 use axum::http::HeaderMap;
+use broker::security::Guard;
 
 use crate::error::{Code, Result};
 use crate::response::header;
 
+/// Whether the broker requires its clients to authenticate.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Authentication {
+    Required,
+    Off,
+}
+
+impl Authentication {
+    pub fn of(authenticator: &Guard) -> Authentication {
+        if authenticator.is_open() { Authentication::Off } else { Authentication::Required }
+    }
+}
+
 /// The request's origin, if `http.allowed.origins` has it.
-pub(crate) fn listed<'a>(headers: &HeaderMap, allowed: &'a [String]) -> Option<&'a str> {
+pub(crate) fn allowed_origin<'a>(headers: &HeaderMap, allowed: &'a [String]) -> Option<&'a str> {
     let origin = header(headers, "origin")?;
-    allowed.iter().map(String::as_str).find(|it| *it == origin)
+    allowed.iter().map(String::as_str).find(|entry| *entry == origin)
 }
 
 /// Whether pages of any origin may use a path: that of the web components, and those of end users.
-pub(crate) fn is_for_any_page(path: &str, prefix: &str) -> bool {
-    let rest = path.strip_prefix(prefix).and_then(|it| it.strip_prefix("/api/v1/notify/"));
-    rest.is_some_and(|it| it == "widget.js" || it == "me" || it.starts_with("me/"))
+pub(crate) fn allows_any_origin(path: &str, prefix: &str) -> bool {
+    let rest = path.strip_prefix(prefix).and_then(|path| path.strip_prefix("/api/v1/notify/"));
+    rest.is_some_and(|rest| rest == "widget.js" || rest == "me" || rest.starts_with("me/"))
 }
 
-/// Refuses a request from a foreign web page, unless its origin is `allowed`.
+/// Rejects a cross-origin request from a web page, unless its origin is `allowed`.
 ///
-/// If the broker `is_open`, which means that it requires no authentication, also refuses unknown host names, against DNS rebinding.
-pub(crate) fn check(headers: &HeaderMap, allowed: &[String], is_open: bool) -> Result<()> {
+/// A broker without authentication also rejects unknown host names, against DNS rebinding.
+pub(crate) fn check_origin(
+    headers: &HeaderMap,
+    allowed: &[String],
+    authentication: Authentication,
+) -> Result<()> {
     let host = header(headers, "host").unwrap_or("localhost").to_ascii_lowercase();
-    let name = without_port(&host);
-    let is_known = name == "localhost"
-        || name.parse::<IpAddr>().is_ok()
-        || allowed.iter().filter_map(|it| authority(it)).any(|it| without_port(it) == name);
+    let host_name = without_port(&host);
+    let is_known_host = host_name == "localhost"
+        || host_name.parse::<IpAddr>().is_ok()
+        || allowed
+            .iter()
+            .filter_map(|origin| authority(origin))
+            .any(|authority| without_port(authority) == host_name);
 
-    if is_open && !is_known {
+    if authentication == Authentication::Off && !is_known_host {
         return Err(Code::ForeignOrigin.says(format!(
             "A broker without authentication answers only to localhost and IP addresses. Add http://{host} to http.allowed.origins."
         )));
     }
 
-    let is_own = match (header(headers, "sec-fetch-site"), header(headers, "origin")) {
+    let is_same_origin = match (header(headers, "sec-fetch-site"), header(headers, "origin")) {
         (Some(site), _) => site == "same-origin" || site == "none",
         (None, Some(origin)) => authority(origin) == Some(&host),
+        // A client that is no browser sends neither header.
         (None, None) => true,
     };
-    if is_own || listed(headers, allowed).is_some() {
+    if is_same_origin || allowed_origin(headers, allowed).is_some() {
         return Ok(());
     }
 
@@ -84,13 +104,18 @@ mod tests {
             let pairs = ["host", "origin", "sec-fetch-site"]
                 .into_iter()
                 .zip(values)
-                .filter(|it| !it.1.is_empty());
+                .filter(|(_, value)| !value.is_empty());
             let headers = pairs
                 .map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()))
                 .collect();
-            let passes =
-                |is_open| check(&headers, &["https://app.test".to_owned()], is_open).is_ok();
-            assert_eq!([true, false].map(passes), expected, "{values:?}");
+            let passes = |authentication| {
+                check_origin(&headers, &["https://app.test".to_owned()], authentication).is_ok()
+            };
+            assert_eq!(
+                [Authentication::Off, Authentication::Required].map(passes),
+                expected,
+                "{values:?}"
+            );
         }
     }
 }

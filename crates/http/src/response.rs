@@ -1,4 +1,4 @@
-//! Builds answers, and reads headers.
+//! Builds responses, and reads headers.
 
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
@@ -11,7 +11,7 @@ pub const JSON: &str = "application/json";
 /// The media type of plain bytes.
 pub const BINARY: &str = "application/octet-stream";
 
-/// JSON that is harmless in a terminal.
+/// Serializes `value` as JSON, with the characters escaped that could control a terminal.
 pub fn json_text(value: &impl Serialize) -> String {
     // Only maps whose keys are not text fail, and the API has none.
     let text = serde_json::to_string(value).unwrap_or_default();
@@ -21,7 +21,7 @@ pub fn json_text(value: &impl Serialize) -> String {
     }
 }
 
-/// An answer with a JSON body.
+/// A response with a JSON body.
 pub fn json(status: StatusCode, value: &impl Serialize) -> Response {
     let mut body = json_text(value).into_bytes();
     body.push(b'\n');
@@ -30,14 +30,16 @@ pub fn json(status: StatusCode, value: &impl Serialize) -> Response {
     response
 }
 
-/// An answer with any body.
-pub fn typed(media: &'static str, body: Body) -> Response {
+/// A response with a body of this media type.
+#[deprecated = "RN:pub:7888149:typed:response_with_type"]
+pub fn typed(media_type: &'static str, body: Body) -> Response {
     let mut response = Response::new(body);
-    set(&mut response, "content-type", media);
+    set(&mut response, "content-type", media_type);
     response
 }
 
-/// Sets a header.
+/// Sets a header, unless `value` is no valid header value.
+#[deprecated = "RN:pub:1569052:set:set_header"]
 pub fn set(response: &mut Response, name: &'static str, value: &str) {
     if let Ok(value) = HeaderValue::from_str(value) {
         response.headers_mut().insert(name, value);
@@ -45,6 +47,7 @@ pub fn set(response: &mut Response, name: &'static str, value: &str) {
 }
 
 /// A header's value. One that is not ASCII reads as empty, so that it does not pass as absent.
+#[deprecated = "RN:pub:3644209:header:header_text"]
 pub fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name).map(|value| value.to_str().unwrap_or_default())
 }

@@ -1,4 +1,4 @@
-//! Takes a request to its handler. In order: origin, login, permission, body, handler.
+//! Takes a request to its handler. In order: origin, authentication, permission, body, handler.
 //!
 //! No body is read before the permission is checked. A change runs to its end even if the client goes away, so
 //! that it reaches the audit log.
@@ -20,18 +20,19 @@ use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
 use tokio::sync::oneshot;
 
+use crate::auth::{self, Peer};
 use crate::call::{App, CLIENT_ID, Call};
 use crate::error::{Code, Error, Result, internal, invalid};
+use crate::fair_semaphore::FairPermit;
 use crate::limits::{BODY_BYTES_MAX, CONNECTIONS_MAX, HANDLER_WAIT, RECEIVE_WAIT};
-use crate::login::{self, Peer};
+use crate::origin::Authentication;
 use crate::response::{header, set};
 use crate::routes::{Additions, Need, Route};
-use crate::slots::Slot;
 use crate::socket::ConnectionSlot;
 use crate::{console, origin, table};
 
-/// The console loads nothing from elsewhere, and no other page may frame or embed an answer.
-const PROTECTION: [(&str, &str); 5] = [
+/// The console loads nothing from elsewhere, and no other page may frame or embed a response.
+const SECURITY_HEADERS: [(&str, &str); 5] = [
     (
         "content-security-policy",
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; \
@@ -43,25 +44,29 @@ const PROTECTION: [(&str, &str); 5] = [
     ("vary", "origin"),
 ];
 
-/// Builds the router: the API's routes and the console, or only the foreign routes for a server that has no others.
-pub(crate) fn build(app: &Arc<App>, additions: &Additions) -> Router {
-    let is_own = app.alone.is_none();
+/// Builds the router: the API's routes, the console, and the routes that imitate other products' APIs. A standalone server, on a port of its own, has only the latter.
+pub(crate) fn build_router(app: &Arc<App>, additions: &Additions) -> Router {
+    let is_main_server = app.standalone_error_formatter.is_none();
     let mut router = Router::new();
-    let prefix = if is_own { &*app.config.path_prefix } else { "" };
-    let foreign = additions.foreign_routes.iter().flat_map(|it| it());
-    for route in table::all(&additions.routes).into_iter().filter(|_| is_own).chain(foreign) {
+    let prefix = if is_main_server { &*app.config.path_prefix } else { "" };
+    let compat_routes = additions.foreign_routes.iter().flat_map(|routes| routes());
+    for route in table::all_routes(&additions.routes)
+        .into_iter()
+        .filter(|_| is_main_server)
+        .chain(compat_routes)
+    {
         let Ok(method) = MethodFilter::try_from(route.method.clone()) else { continue };
         let path = format!("{prefix}{}", route.path);
         let app = app.clone();
         let route = Arc::new(route);
         let handler = async move |request: Request| {
-            let respond = failure_for(&app, request.uri());
-            run(app, route, request).await.unwrap_or_else(respond)
+            let format_error = error_formatter(&app, request.uri());
+            serve_route(app, route, request).await.unwrap_or_else(format_error)
         };
         router = router.route(&path, on(method, handler));
     }
 
-    for file in console::FILES.iter().filter(|_| is_own) {
+    for file in console::FILES.iter().filter(|_| is_main_server) {
         let app = app.clone();
         let handler = async move |request: Request| file.serve(&app, request.headers());
         router = router.route(&format!("{prefix}/{}", file.path()), get(handler));
@@ -71,7 +76,7 @@ pub(crate) fn build(app: &Arc<App>, additions: &Additions) -> Router {
         router = router.route(prefix, get(Redirect::temporary(&format!("{prefix}/"))));
     }
 
-    let unknown = Code::NotFound.says(if is_own {
+    let not_found = Code::NotFound.says(if is_main_server {
         format!("There is no such route. {prefix}/api/v1/openapi.json lists them.")
     } else {
         "This port serves only routes below /api. The console has a port of its own.".to_owned()
@@ -81,50 +86,52 @@ pub(crate) fn build(app: &Arc<App>, additions: &Additions) -> Router {
     let app_for_path = app.clone();
     router
         .method_not_allowed_fallback(async move |uri: Uri| {
-            failure_for(&app_for_method, &uri)(
+            error_formatter(&app_for_method, &uri)(
                 Code::WrongMethod.says("The route has no such method."),
             )
         })
-        .fallback(async move |uri: Uri| failure_for(&app_for_path, &uri)(unknown))
+        .fallback(async move |uri: Uri| error_formatter(&app_for_path, &uri)(not_found))
 }
 
 /// The function that formats an error for this URI. The clients of the schema registry expect their own format.
-fn failure_for(app: &App, uri: &Uri) -> fn(Error) -> Response {
+fn error_formatter(app: &App, uri: &Uri) -> fn(Error) -> Response {
     let path = uri.path().strip_prefix(app.config.path_prefix.as_str());
-    let own = app.registry.zip(path).and_then(|(it, path)| it.failure_for(path));
-    app.alone.or(own).unwrap_or(Error::respond)
+    let registry_formatter =
+        app.registry.zip(path).and_then(|(registry, path)| registry.failure_for(path));
+    app.standalone_error_formatter.or(registry_formatter).unwrap_or(Error::respond)
 }
 
-/// Answers any request, and adds the headers that all answers have.
-pub(crate) async fn answer(app: &App, router: Router, request: Request) -> Response {
-    let is_for_any_page = origin::is_for_any_page(request.uri().path(), &app.config.path_prefix);
-    let listed = origin::listed(request.headers(), &app.config.allowed_origins);
+/// Handles any request: responds to a CORS preflight itself, and routes the rest. Adds the security, CORS and authentication headers, and counts the response for the metrics.
+pub(crate) async fn handle_request(app: &App, router: Router, request: Request) -> Response {
+    let allows_any_origin =
+        origin::allows_any_origin(request.uri().path(), &app.config.path_prefix);
+    let allowed_origin = origin::allowed_origin(request.headers(), &app.config.allowed_origins);
     // A browser would answer a Basic challenge with a dialog of its own.
-    let is_browser =
-        header(request.headers(), "user-agent").is_some_and(|it| it.starts_with("Mozilla"));
+    let is_browser = header(request.headers(), "user-agent")
+        .is_some_and(|user_agent| user_agent.starts_with("Mozilla"));
     let mut response =
-        if (listed.is_some() || is_for_any_page) && request.method() == Method::OPTIONS {
-            let allowed = [
+        if (allowed_origin.is_some() || allows_any_origin) && request.method() == Method::OPTIONS {
+            let preflight_headers = [
                 ("access-control-allow-methods", "GET, POST, PUT, PATCH, DELETE"),
                 (
                     "access-control-allow-headers",
                     "authorization, content-type, idempotency-key, last-event-id",
                 ),
             ];
-            (StatusCode::NO_CONTENT, allowed).into_response()
+            (StatusCode::NO_CONTENT, preflight_headers).into_response()
         } else {
             TowerToHyperService::new(router).call(request).await.into_response()
         };
 
-    protect(&mut response);
-    if let Some(origin) = listed {
+    add_security_headers(&mut response);
+    if let Some(origin) = allowed_origin {
         set(&mut response, "access-control-allow-origin", origin);
         set(&mut response, "access-control-allow-credentials", "true");
-    } else if is_for_any_page {
+    } else if allows_any_origin {
         set(&mut response, "access-control-allow-origin", "*");
     }
 
-    if is_for_any_page {
+    if allows_any_origin {
         set(&mut response, "cross-origin-resource-policy", "cross-origin");
         set(&mut response, "access-control-max-age", "600");
     }
@@ -133,7 +140,7 @@ pub(crate) async fn answer(app: &App, router: Router, request: Request) -> Respo
         set(
             &mut response,
             "www-authenticate",
-            if is_browser || is_for_any_page { "Bearer" } else { r#"Basic realm="walser""# },
+            if is_browser || allows_any_origin { "Bearer" } else { r#"Basic realm="walser""# },
         );
     }
 
@@ -141,49 +148,57 @@ pub(crate) async fn answer(app: &App, router: Router, request: Request) -> Respo
     response
 }
 
-/// Adds the headers that keep browsers from embedding or caching an answer.
-pub(crate) fn protect(response: &mut Response) {
-    PROTECTION.iter().for_each(|(name, value)| set(response, name, value));
+/// Adds the headers that keep browsers from embedding or caching a response.
+pub(crate) fn add_security_headers(response: &mut Response) {
+    SECURITY_HEADERS.iter().for_each(|(name, value)| set(response, name, value));
     let caching = if response.headers().contains_key("etag") { "no-cache" } else { "no-store" };
     set(response, "cache-control", caching);
 }
 
 /// Serves one request of a route: checks the origin, authenticates, checks the permission, reads the body, and calls the handler. A
 /// change runs in a task of its own, so that it finishes even if the client leaves.
-async fn run(app: Arc<App>, route: Arc<Route>, request: Request) -> Result<Response> {
+async fn serve_route(app: Arc<App>, route: Arc<Route>, request: Request) -> Result<Response> {
     let (mut head, body) = request.into_parts();
-    let guard = app.gateway.guard();
-    // What needs no login and changes nothing is public. Probes reach it under any host name. So is what needs a token of
-    // an end user, because a browser adds none by itself.
-    let is_by_token = matches!(route.need, Need::Token(_) | Need::Link);
+    let authenticator = app.gateway.guard();
+    // A GET that needs no authentication skips the origin check, so that probes reach it under any host name. So does a route that needs an end user's token, because a browser adds none by itself.
+    let uses_token = matches!(route.need, Need::Token(_) | Need::Link);
     let is_public = matches!(route.need, Need::Nothing);
-    if !is_by_token && (!is_public || route.method != Method::GET) {
-        origin::check(&head.headers, &app.config.allowed_origins, guard.is_open())?;
+    if !uses_token && (!is_public || route.method != Method::GET) {
+        origin::check_origin(
+            &head.headers,
+            &app.config.allowed_origins,
+            Authentication::of(authenticator),
+        )?;
     }
 
     let peer = *head.extensions.get::<Peer>().ok_or_else(|| internal("the request has no peer"))?;
-    let caller = if is_public || is_by_token || guard.is_open() {
-        guard.anonymous(peer.entrance.address)
+    let caller = if is_public || uses_token || authenticator.is_open() {
+        authenticator.anonymous(peer.connection.address)
     } else {
-        app.logins.identify(app.gateway.guard(), &head.headers, peer).await?
+        app.auth_cache.authenticate(app.gateway.guard(), &head.headers, peer).await?
     };
 
     if caller.is_user()
-        && head.extensions.get::<ConnectionSlot>().is_some_and(|it| !it.assign(&caller))
+        && let Some(connection_slot) = head.extensions.get::<ConnectionSlot>()
     {
-        return Ok(turn_away(&app, &head.uri));
+        let is_within_user_limit = connection_slot.assign(&caller);
+        if !is_within_user_limit {
+            return Ok(reject_connection(&app, &head.uri));
+        }
     }
 
-    let names = RawPathParams::from_request_parts(&mut head, &())
+    let path_params = RawPathParams::from_request_parts(&mut head, &())
         .await
-        .map_err(|it| invalid(it.body_text()))?;
-    let names = names.iter().map(|(part, name)| (part.to_owned(), name.to_owned())).collect();
+        .map_err(|rejection| invalid(rejection.body_text()))?;
+    let path_params =
+        path_params.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
     let agent = Agent::new(app.gateway.clone(), caller, CLIENT_ID.into());
-    if is_by_token {
-        guard.check_entrance(peer.entrance).map_err(TurnedAway::from)?;
+    // These routes skip authentication, but still need the client certificate that the listener may require.
+    if uses_token {
+        authenticator.check_entrance(peer.connection).map_err(TurnedAway::from)?;
     }
 
-    let mut call = Call { app: app.clone(), head, peer, agent, names };
+    let mut call = Call { app: app.clone(), head, peer, agent, path_params };
     match route.need {
         Need::Nothing | Need::Login | Need::Link => {}
         Need::Token(check) => check(&mut call)?,
@@ -193,23 +208,25 @@ async fn run(app: Arc<App>, route: Arc<Route>, request: Request) -> Result<Respo
     }
 
     if route.method == Method::GET {
-        return handle(&route, call, Bytes::new()).await;
+        return call_handler(&route, call, Bytes::new()).await;
     }
 
-    let (body, room) = receive(&call, body, route.body_bytes_max).await?;
-    if !guard.is_valid(call.agent.caller()) {
-        return Err(login::ended());
+    let (body, body_memory) = read_body(&call, body, route.body_bytes_max).await?;
+    // The credentials may have expired or been revoked while the body arrived.
+    if !authenticator.is_valid(call.agent.caller()) {
+        return Err(auth::authentication_ended());
     }
-    if is_public || is_by_token || route.is_brief {
-        return handle(&route, call, body).await;
+    if is_public || uses_token || route.is_brief {
+        return call_handler(&route, call, body).await;
     }
 
-    let slot = app.changes.take(call.user(), 1).await;
+    let permit = app.change_permits.take(call.user(), 1).await;
     let (sender, outcome) = oneshot::channel();
     app.tasks.spawn(async move {
         let app = call.app.clone();
-        let _held = (slot, room);
-        let outcome = handle(&route, call, body).await;
+        let _permits = (permit, body_memory);
+        let outcome = call_handler(&route, call, body).await;
+        // The cached cluster statistics may be outdated now, and the next list should show the change.
         let is_urgent = false;
         app.gateway.surveyor().note_change(is_urgent);
         let _ = sender.send(outcome);
@@ -217,16 +234,16 @@ async fn run(app: Arc<App>, route: Arc<Route>, request: Request) -> Result<Respo
     outcome.await.map_err(|_| internal("the request ended without an answer"))?
 }
 
-/// The last response on a connection whose user has reached the per-user limit. The refusal is logged and counted already.
-fn turn_away(app: &App, uri: &Uri) -> Response {
+/// The last response on a connection whose user has reached the per-user limit. The rejection is logged and counted already.
+fn reject_connection(app: &App, uri: &Uri) -> Response {
     let message =
         format!("The user has its share of the node's {CONNECTIONS_MAX} HTTP connections.");
-    let mut response = failure_for(app, uri)(Error { code: Code::Busy, message, field: None });
+    let mut response = error_formatter(app, uri)(Error { code: Code::Busy, message, field: None });
     set(&mut response, "connection", "close");
     response
 }
 
-async fn handle(route: &Route, call: Call, body: Bytes) -> Result<Response> {
+async fn call_handler(route: &Route, call: Call, body: Bytes) -> Result<Response> {
     let outcome = timeout(HANDLER_WAIT, (route.handler)(call, body)).await;
     outcome.ok_or_else(|| {
         Code::Unavailable.says("The request took too long. A change may have been made.")
@@ -234,20 +251,25 @@ async fn handle(route: &Route, call: Call, body: Bytes) -> Result<Response> {
 }
 
 /// Reads a request's body of at most `bytes_max`. A large one first waits for memory, whose reservation is returned with it.
-async fn receive(call: &Call, body: Body, bytes_max: usize) -> Result<(Bytes, Option<Slot>)> {
+async fn read_body(
+    call: &Call,
+    body: Body,
+    bytes_max: usize,
+) -> Result<(Bytes, Option<FairPermit>)> {
     /// A body up to the default limit of a route is small enough to be read without reserving memory.
     const UNRESERVED_BYTES_MAX: usize = BODY_BYTES_MAX;
 
     let too_large = || Code::TooLarge.says(format!("The body may have {bytes_max} bytes at most."));
     let declared = body.size_hint().upper().unwrap_or(bytes_max as u64);
-    let bytes = u32::try_from(declared)
+    let declared_bytes = u32::try_from(declared)
         .ok()
-        .filter(|it| *it as usize <= bytes_max)
+        .filter(|len| *len as usize <= bytes_max)
         .ok_or_else(too_large)?;
 
     let mut reservation = None;
-    if bytes as usize > UNRESERVED_BYTES_MAX {
-        let granted = timeout(RECEIVE_WAIT, call.app.body_bytes.take(call.user(), bytes)).await;
+    if declared_bytes as usize > UNRESERVED_BYTES_MAX {
+        let granted =
+            timeout(RECEIVE_WAIT, call.app.body_memory.take(call.user(), declared_bytes)).await;
         reservation = Some(granted.ok_or_else(|| {
             Code::Busy
                 .says("Too many large requests are in flight, in all or of this user. Try again.")

@@ -20,16 +20,16 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use listeners::{ConnectionPermit, Counts, Tasks, Tls};
 use tokio::sync::Semaphore;
 
+use crate::auth::{AuthCache, Peer};
 use crate::call::App;
-use crate::counted::CountedBody;
+use crate::counted_body::CountedBody;
+use crate::fair_semaphore::FairSemaphore;
 use crate::limits::{
     BODIES_BYTES_MAX, CONNECTIONS_MAX, HEAD_BYTES_MAX, RECEIVE_WAIT, RECORDS_BYTES_MAX,
     SEARCHES_MAX, WORKERS_MAX,
 };
-use crate::login::{Logins, Peer};
 use crate::router;
 use crate::routes::Additions;
-use crate::slots::Slots;
 use crate::socket::{self, ConnectionSlot, Socket};
 
 /// The HTTP front end of a node.
@@ -39,62 +39,69 @@ pub struct Server {
     additions: Additions,
     /// Built for the first request, to keep the start short.
     router: Arc<OnceLock<Router>>,
-    counts: Arc<Counts>,
+    connection_counts: Arc<Counts>,
 }
 
 impl Server {
-    /// A front end without listeners. `open_files_max` is the process's limit on open files.
+    /// Creates the HTTP front end without listeners, and starts the collection of the cluster's statistics. `open_files_max` is the process's limit on open files.
     #[must_use]
     pub fn new(gateway: Arc<Gateway>, open_files_max: usize, additions: Additions) -> Server {
         let routes = additions.routes.clone();
         let app = Arc::new(App {
             config: gateway.config().http(),
-            logins: Logins::new(gateway.env()),
-            body_bytes: Slots::new(BODIES_BYTES_MAX, RECORDS_BYTES_MAX),
-            changes: Slots::new(CONNECTIONS_MAX, 1),
-            searches: Slots::new(SEARCHES_MAX, 1),
-            streams: broker::security::Pool::default(),
+            auth_cache: AuthCache::new(gateway.env()),
+            body_memory: FairSemaphore::new(BODIES_BYTES_MAX, RECORDS_BYTES_MAX),
+            change_permits: FairSemaphore::new(CONNECTIONS_MAX, 1),
+            search_permits: FairSemaphore::new(SEARCHES_MAX, 1),
+            stream_permits: broker::security::Pool::default(),
             open_files_max,
             registry: additions.registry,
-            alone: additions.alone,
+            standalone_error_formatter: additions.alone,
             openapi: LazyLock::new(Box::new(move || {
                 format!("{:#}\n", crate::openapi::document(&routes))
             })),
-            workers: Arc::new(Semaphore::new(WORKERS_MAX)),
-            is_leaving: AtomicBool::new(false),
+            worker_permits: Arc::new(Semaphore::new(WORKERS_MAX)),
+            is_stopping: AtomicBool::new(false),
             has_caught_up: AtomicBool::new(false),
             tasks: Tasks::default(),
             gateway,
         });
         app.gateway.surveyor().start();
-        Server { app, additions, router: Arc::default(), counts: socket::counts() }
+        Server {
+            app,
+            additions,
+            router: Arc::default(),
+            connection_counts: socket::connection_counts(),
+        }
     }
 
-    /// Serves the connections of a listener.
+    /// Accepts and serves the connections of a listener in a background task, within the limits on connections.
     pub fn listen(&self, mut listener: Listener, tls: Tls) {
-        let local_port = listener.local_address().map_or(0, |it| it.port());
+        let local_port = listener.local_address().map_or(0, |address| address.port());
         let server = self.clone();
-        let counts = self.counts.clone();
-        let serve = move |stream, from: SocketAddr, permit| {
-            let entrance = Entrance::new(FrontEnd::Http, from.ip());
-            server.clone().serve(
+        let connection_counts = self.connection_counts.clone();
+        let serve = move |stream, peer_address: SocketAddr, permit| {
+            let connection = Entrance::new(FrontEnd::Http, peer_address.ip());
+            server.clone().serve_connection(
                 stream,
-                Peer { entrance, local_port, is_tls: tls != Tls::Off },
+                Peer { connection, local_port, is_tls: tls != Tls::Off },
                 tls,
                 permit,
             )
         };
 
         listeners::Backlog::prepare(&listener);
-        let table = self.app.gateway.connections().clone();
+        let connection_table = self.app.gateway.connections().clone();
         self.app.tasks.spawn_supervised(&self.app.gateway.env().supervisor, async move {
-            listeners::accept(&mut listener, &counts, Some(&table), serve).await
+            listeners::accept(&mut listener, &connection_counts, Some(&connection_table), serve)
+                .await
         });
     }
 
     /// Makes `/readyz` fail, so that load balancers choose other nodes.
+    #[deprecated = "RN:pub:2716670:leave:mark_stopping"]
     pub fn leave(&self) {
-        self.app.is_leaving.store(true, Ordering::Relaxed);
+        self.app.is_stopping.store(true, Ordering::Relaxed);
     }
 
     /// Ends all connections.
@@ -103,11 +110,19 @@ impl Server {
     }
 
     /// Serves one connection: the TLS handshake if there is one, and then its HTTP/1.1 requests.
-    async fn serve(self, stream: Stream, mut peer: Peer, tls: Tls, permit: ConnectionPermit) {
-        let guard = self.app.gateway.guard();
-        let offer = (tls, socket::PROTOCOLS);
+    async fn serve_connection(
+        self,
+        stream: Stream,
+        mut peer: Peer,
+        tls: Tls,
+        permit: ConnectionPermit,
+    ) {
+        let authenticator = self.app.gateway.guard();
+        let tls_offer = (tls, socket::ALPN_PROTOCOLS);
         let Ok(stream) =
-            listeners::secure(guard, stream, &mut peer.entrance, offer, RECEIVE_WAIT).await
+            listeners::secure(authenticator, stream, &mut peer.connection, tls_offer, RECEIVE_WAIT)
+                .await
+        // The handshake has failed, so there is nobody to respond to.
         else {
             return;
         };
@@ -124,11 +139,15 @@ impl Server {
             request.extensions_mut().insert(peer);
             request.extensions_mut().insert(slot.clone());
             let app = self.app.clone();
-            let router =
-                self.router.get_or_init(|| router::build(&self.app, &self.additions)).clone();
+            let router = self
+                .router
+                .get_or_init(|| router::build_router(&self.app, &self.additions))
+                .clone();
             async move {
-                let response = router::answer(&app, router, request.map(Body::new)).await;
-                Ok::<_, Infallible>(response.map(|it| CountedBody::new(it, app.gateway.budget())))
+                let response = router::handle_request(&app, router, request.map(Body::new)).await;
+                Ok::<_, Infallible>(
+                    response.map(|body| CountedBody::new(body, app.gateway.budget())),
+                )
             }
         });
 
@@ -139,7 +158,7 @@ impl Server {
         if let Err(error) =
             http.serve_connection(TokioIo::new(socket), service).with_upgrades().await
         {
-            tracing::debug!(peer = %peer.entrance.address, %error, "HTTP connection ended");
+            tracing::debug!(peer = %peer.connection.address, %error, "HTTP connection ended");
         }
     }
 }

@@ -20,16 +20,16 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use crate::limits::{CONNECTIONS_MAX, CONNECTIONS_PER_ADDRESS_MAX, HEAD_BYTES_MAX};
 
 /// What a TLS handshake offers.
-pub(crate) const PROTOCOLS: &[&[u8]] = &[b"http/1.1"];
+pub(crate) const ALPN_PROTOCOLS: &[&[u8]] = &[b"http/1.1"];
 
-/// Counts the connections of all HTTP listeners.
-pub(crate) fn counts() -> Arc<Counts> {
+/// Creates the counter that limits HTTP connections, in total and for each address except loopback.
+pub(crate) fn connection_counts() -> Arc<Counts> {
     let limits = |address: IpAddr| {
         let is_local = address.to_canonical().is_loopback();
-        let of_address = if is_local { usize::MAX } else { CONNECTIONS_PER_ADDRESS_MAX };
+        let per_address_max = if is_local { usize::MAX } else { CONNECTIONS_PER_ADDRESS_MAX };
         Limits {
             total: (CONNECTIONS_MAX, "HTTP connections"),
-            of_address: (of_address, "HTTP connections of one address"),
+            of_address: (per_address_max, "HTTP connections of one address"),
         }
     };
     Counts::new("http", limits, None)
@@ -44,12 +44,12 @@ impl ConnectionSlot {
         ConnectionSlot(Arc::new(Mutex::new(permit)))
     }
 
-    /// [`ConnectionPermit::assign`]
+    /// Counts the connection against its user's limit. Returns false if that is reached, and the connection has to end.
     pub fn assign(&self, caller: &Caller) -> bool {
         self.0.lock().assign(caller)
     }
 
-    /// [`ConnectionPermit::move_to`]
+    /// Counts the connection in `counts` instead. Returns false, and changes nothing, if their limit or that of `owner` is reached.
     pub fn move_to(&self, counts: &Arc<Counts>, owner: Option<Arc<str>>) -> bool {
         self.0.lock().move_to(counts, owner)
     }
@@ -59,7 +59,7 @@ pub(crate) struct Socket {
     stream: Stream,
     write_timeout: Duration,
     /// Runs while the peer takes no bytes.
-    stall: Option<Timer>,
+    stall_timer: Option<Timer>,
     slot: ConnectionSlot,
     budget: Budget,
     backlog: Backlog,
@@ -72,26 +72,36 @@ impl Socket {
         slot: ConnectionSlot,
         budget: Budget,
     ) -> Socket {
-        Socket { stream, write_timeout, stall: None, slot, budget, backlog: Backlog::default() }
+        Socket {
+            stream,
+            write_timeout,
+            stall_timer: None,
+            slot,
+            budget,
+            backlog: Backlog::default(),
+        }
     }
 
-    /// Passes the result of a write through, but fails it if the peer has read nothing for too long, or holds memory that others need.
-    fn watch<T>(
+    /// Passes the result of a write through. Fails it if the peer has read nothing for the write timeout, or if its unsent bytes hold memory that other connections need.
+    fn check_slow_peer<T>(
         &mut self,
         context: &mut Context<'_>,
-        polled: Poll<io::Result<T>>,
+        write_result: Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
-        let unsent = polled.is_pending().then_some(UnsentBytes { own: HEAD_BYTES_MAX, sent: 0 });
-        if self.backlog.is_in_the_way(context, (&self.budget, "http"), unsent) {
+        let unsent =
+            write_result.is_pending().then_some(UnsentBytes { own: HEAD_BYTES_MAX, sent: 0 });
+        let holds_needed_memory =
+            self.backlog.is_in_the_way(context, (&self.budget, "http"), unsent);
+        if holds_needed_memory {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
-        if polled.is_ready() {
-            self.stall = None;
-            return polled;
+        if write_result.is_ready() {
+            self.stall_timer = None;
+            return write_result;
         }
 
         ready!(
-            self.stall
+            self.stall_timer
                 .get_or_insert_with(|| Timer::at(Deadline::after(self.write_timeout)))
                 .poll(context)
         );
@@ -117,16 +127,16 @@ impl AsyncWrite for Socket {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.stream).poll_write(context, bytes);
-        self.watch(context, polled)
+        self.check_slow_peer(context, polled)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let polled = Pin::new(&mut self.stream).poll_flush(context);
-        self.watch(context, polled)
+        self.check_slow_peer(context, polled)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let polled = Pin::new(&mut self.stream).poll_shutdown(context);
-        self.watch(context, polled)
+        self.check_slow_peer(context, polled)
     }
 }

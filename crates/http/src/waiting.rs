@@ -1,7 +1,6 @@
-//! What the HTTP listeners answer while their node waits for its cluster: it lives, it is not ready, and why.
+//! How the HTTP listeners respond while their node waits for its cluster: it lives, it is not ready, and why.
 //!
-//! Users and permissions are in the metadata that the node waits for. So a node with a login tells only the kind of
-//! problem and its fix here, and its log has the rest.
+//! Users and permissions are in the metadata that the node waits for. So a node with authentication tells only the kind of problem and its fix here, and its log has the rest.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -22,36 +21,42 @@ use listeners::Tls;
 
 use crate::error::Code;
 use crate::limits::{HEAD_BYTES_MAX, RECEIVE_WAIT};
+use crate::origin::Authentication;
 use crate::response::{JSON, typed};
 use crate::{origin, router, socket};
 
 /// The one metric that needs no cluster.
 const METRICS: &str = "# TYPE walser_majority gauge\nwalser_majority 0\n# EOF\n";
 
-/// Serves a listener until the future is dropped, which ends its connections.
-pub async fn serve_waiting(waiting: &WaitingNode, listener: &mut Listener, tls: Tls) -> Infallible {
-    let serve = |stream, from: SocketAddr, permit| {
-        let serving =
-            Box::pin(serve(waiting.clone(), stream, Entrance::new(FrontEnd::Http, from.ip()), tls));
+/// Serves probes and health checks on a listener while the node waits for its cluster. Runs until the future is dropped, which ends its connections.
+pub async fn serve_waiting(node: &WaitingNode, listener: &mut Listener, tls: Tls) -> Infallible {
+    let serve = |stream, peer_address: SocketAddr, permit| {
+        let serving = Box::pin(serve_connection(
+            node.clone(),
+            stream,
+            Entrance::new(FrontEnd::Http, peer_address.ip()),
+            tls,
+        ));
+        // The permit is released when the connection ends or times out.
         async move { drop((timeout(RECEIVE_WAIT, serving).await, permit)) }
     };
-    listeners::accept(listener, &socket::counts(), None, serve).await
+    listeners::accept(listener, &socket::connection_counts(), None, serve).await
 }
 
-/// Serves one connection, with a single request, while the node waits for its cluster.
-async fn serve(
-    waiting: WaitingNode,
+/// Serves one connection, with a single request, while the node waits for its cluster. `None` if the TLS handshake or the connection fails.
+async fn serve_connection(
+    node: WaitingNode,
     stream: Stream,
-    mut entrance: Entrance,
+    mut connection: Entrance,
     tls: Tls,
 ) -> Option<()> {
-    let offer = (tls, socket::PROTOCOLS);
-    let stream = listeners::secure(waiting.guard(), stream, &mut entrance, offer, RECEIVE_WAIT)
+    let tls_offer = (tls, socket::ALPN_PROTOCOLS);
+    let stream = listeners::secure(node.guard(), stream, &mut connection, tls_offer, RECEIVE_WAIT)
         .await
         .ok()?;
     let service = service_fn(move |request: hyper::Request<Incoming>| {
-        let mut response = answer(&waiting, request.uri().path(), request.headers());
-        router::protect(&mut response);
+        let mut response = respond_while_waiting(&node, request.uri().path(), request.headers());
+        router::add_security_headers(&mut response);
         async move { Ok::<_, Infallible>(response) }
     });
     let mut http = http1::Builder::new();
@@ -59,17 +64,19 @@ async fn serve(
     http.serve_connection(TokioIo::new(stream), service).await.ok()
 }
 
-/// Answers a request while the node waits for its cluster. The liveness probe, metrics and health work, and all else gets 503.
-fn answer(waiting: &WaitingNode, path: &str, headers: &HeaderMap) -> Response {
-    let config = waiting.config().http();
-    let mut problems = waiting.condition().problems;
+/// Responds to a request while the node waits for its cluster. The liveness probe, metrics and health work, and all else gets 503.
+fn respond_while_waiting(node: &WaitingNode, path: &str, headers: &HeaderMap) -> Response {
+    let config = node.config().http();
+    let mut problems = node.condition().problems;
     // Only a node that requires no authentication tells the details, and only to an allowed origin.
-    let is_open = waiting.guard().is_open();
-    if !is_open || origin::check(headers, &config.allowed_origins, is_open).is_err() {
+    let authentication = Authentication::of(node.guard());
+    if authentication == Authentication::Required
+        || origin::check_origin(headers, &config.allowed_origins, authentication).is_err()
+    {
         let summary = "This node waits for its cluster. Its log says for whom.";
         problems = problems
             .into_iter()
-            .map(|it| Problem { summary: summary.to_owned(), command: None, ..it })
+            .map(|problem| Problem { summary: summary.to_owned(), command: None, ..problem })
             .collect();
     }
 

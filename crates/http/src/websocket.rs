@@ -30,39 +30,47 @@ const INCOMING_BYTES_MAX: usize = 1024;
 const FRAGMENT_BYTES: usize = 64 << 10;
 
 /// A valid request for a WebSocket.
-pub(crate) struct Upgrade {
+pub(crate) struct ValidatedUpgrade {
     app: Arc<App>,
-    socket: OnUpgrade,
-    accept: String,
+    on_upgrade: OnUpgrade,
+    accept_key: String,
 }
 
-impl Upgrade {
+impl ValidatedUpgrade {
     /// Validates a request for a WebSocket upgrade. `None` if the request does not ask for one.
-    pub async fn of(Call { app, head, .. }: &mut Call) -> Result<Option<Upgrade>> {
-        if !header(&head.headers, "upgrade").is_some_and(|it| it.eq_ignore_ascii_case("websocket"))
+    #[deprecated = "RN:pub:2761652:of:from_request"]
+    pub async fn of(Call { app, head, .. }: &mut Call) -> Result<Option<ValidatedUpgrade>> {
+        if !header(&head.headers, "upgrade")
+            .is_some_and(|value| value.eq_ignore_ascii_case("websocket"))
         {
             return Ok(None);
         }
 
-        let socket = head.extensions.get::<OnUpgrade>().cloned();
+        // axum's extractor only validates the request. It removes the upgrade, so that is cloned first.
+        let on_upgrade = head.extensions.get::<OnUpgrade>().cloned();
         drop(
             WebSocketUpgrade::from_request_parts(head, &())
                 .await
-                .map_err(|it| invalid(it.body_text()))?,
+                .map_err(|rejection| invalid(rejection.body_text()))?,
         );
 
-        let accept = derive_accept_key(
+        let accept_key = derive_accept_key(
             header(&head.headers, "sec-websocket-key").unwrap_or_default().as_bytes(),
         );
-        Ok(socket.map(|socket| Upgrade { app: app.clone(), socket, accept }))
+        Ok(on_upgrade.map(|on_upgrade| ValidatedUpgrade {
+            app: app.clone(),
+            on_upgrade,
+            accept_key,
+        }))
     }
 
-    /// The response that opens the socket. It closes after the last text.
+    /// Returns the response that opens the WebSocket, and spawns a task that sends `texts` over it and closes it after the last. A text counts against the node's memory budget until it is sent.
+    #[deprecated = "RN:pub:4343497:send:send_texts"]
     pub fn send(self, texts: BoxStream<'static, String>) -> Response {
-        let Upgrade { app, socket, accept } = self;
-        let deliveries = app.gateway.budget().deliveries().clone();
+        let ValidatedUpgrade { app, on_upgrade: socket, accept_key } = self;
+        let delivery_budget = app.gateway.budget().deliveries().clone();
         let mut frames = texts
-            .flat_map(move |it| stream::iter(fragments(deliveries.counted(it.into()))))
+            .flat_map(move |text| stream::iter(fragments(delivery_budget.counted(text.into()))))
             .map(Ok);
         app.tasks.spawn(async move {
             let config = WebSocketConfig::default()
@@ -74,7 +82,7 @@ impl Upgrade {
             let (mut sink, mut incoming) =
                 WebSocketStream::from_raw_socket(socket, Role::Server, Some(config)).await.split();
 
-            // Reading answers pings, and notices a close.
+            // Reading responds to pings, and notices a close.
             let reading = async { while let Some(Ok(_)) = incoming.next().await {} };
             tokio::select! {
                 sent = sink.send_all(&mut frames) => sent.ok()?,
@@ -87,7 +95,7 @@ impl Upgrade {
         let headers = [
             ("connection", "upgrade"),
             ("upgrade", "websocket"),
-            ("sec-websocket-accept", &accept),
+            ("sec-websocket-accept", &accept_key),
         ];
         (StatusCode::SWITCHING_PROTOCOLS, headers).into_response()
     }

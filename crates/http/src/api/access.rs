@@ -38,9 +38,9 @@ pub(crate) struct Acl {
     /// An address, a network or `*`.
     host: String,
     permission: Permission,
-    #[schemars(extend("enum" = actions()))]
+    #[schemars(extend("enum" = action_names()))]
     action: String,
-    #[schemars(extend("enum" = kinds()))]
+    #[schemars(extend("enum" = resource_type_names()))]
     resource_type: String,
     /// Ignored for the cluster.
     name: String,
@@ -66,11 +66,11 @@ enum Pattern {
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Question {
+pub(crate) struct AclTestQuery {
     principal: String,
-    #[schemars(extend("enum" = actions()))]
+    #[schemars(extend("enum" = action_names()))]
     action: String,
-    #[schemars(extend("enum" = kinds()))]
+    #[schemars(extend("enum" = resource_type_names()))]
     resource_type: String,
     #[serde(default)]
     name: String,
@@ -104,30 +104,38 @@ fn snake_case(name: &str) -> String {
     name.replace('-', "_")
 }
 
-fn actions() -> Vec<String> {
-    Action::ALL.iter().map(|it| snake_case(it.name())).collect()
+fn action_names() -> Vec<String> {
+    Action::ALL.iter().map(|action| snake_case(action.name())).collect()
 }
 
-fn kinds() -> Vec<String> {
-    ResourceKind::ALL.iter().map(|it| snake_case(it.name())).collect()
+fn resource_type_names() -> Vec<String> {
+    ResourceKind::ALL.iter().map(|kind| snake_case(kind.name())).collect()
 }
 
 /// Parses the names of an action and a resource type, as the API spells them.
-fn parse<'a>(action: &str, kind: &str, name: &'a str) -> Result<(Action, Resource<'a>)> {
-    let action = Action::named(action)
-        .ok_or_else(|| invalid(format!("The action must be one of {}.", actions().join(", "))))?;
+fn parse_action_and_resource<'a>(
+    action: &str,
+    kind: &str,
+    name: &'a str,
+) -> Result<(Action, Resource<'a>)> {
+    let action = Action::named(action).ok_or_else(|| {
+        invalid(format!("The action must be one of {}.", action_names().join(", ")))
+    })?;
     match ResourceKind::named(kind) {
         Some(ResourceKind::Cluster) => Ok((action, Resource::CLUSTER)),
         Some(kind) => Ok((action, Resource { kind, name })),
-        None => Err(invalid(format!("The resource_type must be one of {}.", kinds().join(", ")))),
+        None => Err(invalid(format!(
+            "The resource_type must be one of {}.",
+            resource_type_names().join(", ")
+        ))),
     }
 }
 
 impl Acl {
     /// Converts the API's form of an ACL into the broker's.
-    fn into_rule(self) -> Result<access::Acl> {
+    fn into_broker_acl(self) -> Result<access::Acl> {
         let (action, Resource { kind, name }) =
-            parse(&self.action, &self.resource_type, &self.name)?;
+            parse_action_and_resource(&self.action, &self.resource_type, &self.name)?;
         let is_prefix = self.pattern == Pattern::Prefixed;
         let allows = self.permission == Permission::Allow;
         Ok(access::Acl {
@@ -142,20 +150,21 @@ impl Acl {
     }
 }
 
-async fn apply(call: &Call, changes: Vec<Change>) -> Result<()> {
+async fn apply_policy_changes(call: &Call, changes: Vec<Change>) -> Result<()> {
     Ok(call.agent.change_policy(changes).await?)
 }
 
-pub(crate) async fn users(call: Call, (): ()) -> Result<Json<List<User>>> {
+/// Lists the users, each with the SCRAM mechanisms for which it has credentials.
+pub(crate) async fn list_users(call: Call, (): ()) -> Result<Json<List<User>>> {
     let policy = call.gateway().guard().policy();
-    let users = policy.users().iter().map(|(name, all)| User {
+    let users = policy.users().iter().map(|(name, credentials)| User {
         name: name.clone(),
-        mechanisms: all.keys().map(|it| it.mechanism()).collect(),
+        mechanisms: credentials.keys().map(|hash| hash.mechanism()).collect(),
     });
     Ok(Json(List { items: users.collect() }))
 }
 
-/// Creates a user or sets its password. A new password ends the user's connections and tokens.
+/// Creates a user or sets its password. By default, a changed password ends the user's connections and tokens.
 pub(crate) async fn set_user(
     call: Call,
     Json(Password { password, disconnect }): Json<Password>,
@@ -165,22 +174,26 @@ pub(crate) async fn set_user(
     }
     let user = call.name("user").to_owned();
     let salt = call.gateway().env().random.id();
-    let ending = Change::EndLogins(user.clone(), call.gateway().env().random.next_u64());
+    let end_sessions = Change::EndLogins(user.clone(), call.gateway().env().random.next_u64());
     let policy = call.gateway().guard().policy();
-    let hashing = move || {
+    let hash_password = move || {
         // A tool that sets the same password at each run must not disconnect the user each time.
-        let is_replaced = || {
+        let is_password_changed = || {
             policy.users().contains_key(&user) && !policy.has_password(&user, password.as_bytes())
         };
         let mut changes = Change::password(&user, &password, salt);
-        changes.extend(disconnect.unwrap_or_else(is_replaced).then_some(ending));
+        changes.extend(disconnect.unwrap_or_else(is_password_changed).then_some(end_sessions));
         Ok(changes)
     };
-    let changes = call.app.work(hashing).await?;
-    apply(&call, changes).await
+    let changes = call.app.work(hash_password).await?;
+    apply_policy_changes(&call, changes).await
 }
 
-pub(crate) async fn user_remains(call: Call, (): ()) -> Result<Json<insight::access::UserRemains>> {
+/// Previews the deletion of a user: what it would end and leave behind, or why it would be rejected.
+pub(crate) async fn preview_user_deletion(
+    call: Call,
+    (): (),
+) -> Result<Json<insight::access::UserRemains>> {
     Ok(Json(insight::access::remains_of(&call.agent, call.name("user")).await?))
 }
 
@@ -188,49 +201,52 @@ pub(crate) async fn delete_user(call: Call, (): ()) -> Result<()> {
     Ok(call.agent.delete_user(call.name("user")).await?)
 }
 
-/// Lists all ACLs.
-pub(crate) async fn acls(call: Call, (): ()) -> Result<Json<List<Acl>>> {
+/// Lists all ACLs, each with the reason if it does not do what it seems to do.
+pub(crate) async fn list_acls(call: Call, (): ()) -> Result<Json<List<Acl>>> {
     let policy = call.gateway().guard().policy();
     let config = call.gateway().config();
-    let acls = policy.acls().iter().map(|rule| Acl {
-        principal: rule.principal.clone(),
-        host: rule.host.clone(),
-        permission: if rule.allows { Permission::Allow } else { Permission::Deny },
-        action: snake_case(rule.action.name()),
-        resource_type: snake_case(rule.kind.name()),
-        name: rule.name.clone(),
-        pattern: if rule.is_prefix { Pattern::Prefixed } else { Pattern::Literal },
-        problem: rule.defect(&config.security.super_users).map(|defect| defect.to_string()),
+    let acls = policy.acls().iter().map(|acl| Acl {
+        principal: acl.principal.clone(),
+        host: acl.host.clone(),
+        permission: if acl.allows { Permission::Allow } else { Permission::Deny },
+        action: snake_case(acl.action.name()),
+        resource_type: snake_case(acl.kind.name()),
+        name: acl.name.clone(),
+        pattern: if acl.is_prefix { Pattern::Prefixed } else { Pattern::Literal },
+        problem: acl.defect(&config.security.super_users).map(|defect| defect.to_string()),
     });
     Ok(Json(List { items: acls.collect() }))
 }
 
-/// Adds an ACL, unless it would not work.
+/// Adds an ACL. Rejects one with a defect that would keep it from working as it seems to.
 pub(crate) async fn add_acl(call: Call, Json(acl): Json<Acl>) -> Result<()> {
-    let rule = acl.into_rule()?;
-    let defect = rule.defect(&call.gateway().config().security.super_users);
-    if let Some(refusal) = defect.and_then(|defect| defect.refusal_of(&rule)) {
-        return Err(invalid(refusal));
+    let broker_acl = acl.into_broker_acl()?;
+    let defect = broker_acl.defect(&call.gateway().config().security.super_users);
+    if let Some(message) = defect.and_then(|defect| defect.refusal_of(&broker_acl)) {
+        return Err(invalid(message));
     }
-    apply(&call, vec![Change::AddAcl(rule)]).await
+    apply_policy_changes(&call, vec![Change::AddAcl(broker_acl)]).await
 }
 
 pub(crate) async fn remove_acl(call: Call, Query(acl): Query<Acl>) -> Result<()> {
-    let rule = acl.into_rule()?;
-    if !call.gateway().guard().policy().acls().iter().any(|it| *it == rule) {
-        return Err(no_such("ACL", rule));
+    let broker_acl = acl.into_broker_acl()?;
+    if !call.gateway().guard().policy().acls().iter().any(|stored| *stored == broker_acl) {
+        return Err(no_such("ACL", broker_acl));
     }
-    apply(&call, vec![Change::RemoveAcl(rule)]).await
+    apply_policy_changes(&call, vec![Change::RemoveAcl(broker_acl)]).await
 }
 
-/// Tells whether this node would allow a request, and why.
-pub(crate) async fn test(call: Call, Query(asked): Query<Question>) -> Result<Json<Verdict>> {
+/// Tells whether this node would allow a principal an action on a resource, and why. The address defaults to the caller's.
+pub(crate) async fn test_permission(
+    call: Call,
+    Query(params): Query<AclTestQuery>,
+) -> Result<Json<Verdict>> {
     let (action, Resource { kind, name }) =
-        parse(&asked.action, &asked.resource_type, &asked.name)?;
+        parse_action_and_resource(&params.action, &params.resource_type, &params.name)?;
     let query = PermissionQuery {
-        principal: asked.principal,
-        address: asked.host.unwrap_or(call.peer.entrance.address),
-        client_id: asked.client_id.unwrap_or_default(),
+        principal: params.principal,
+        address: params.host.unwrap_or(call.peer.connection.address),
+        client_id: params.client_id.unwrap_or_default(),
         action,
         kind,
         name: name.to_owned(),
@@ -239,16 +255,16 @@ pub(crate) async fn test(call: Call, Query(asked): Query<Question>) -> Result<Js
 }
 
 /// Lists all quotas, with an item for each entity and kind.
-pub(crate) async fn quotas(call: Call, (): ()) -> Result<Json<List<Quota>>> {
+pub(crate) async fn list_quotas(call: Call, (): ()) -> Result<Json<List<Quota>>> {
     let policy = call.gateway().guard().policy();
-    let text = |name: &Option<Name>| {
-        name.as_ref().map(|it| it.text().unwrap_or(DEFAULT_ENTITY).to_owned())
+    let display_name = |name: &Option<Name>| {
+        name.as_ref().map(|name| name.text().unwrap_or(DEFAULT_ENTITY).to_owned())
     };
     let quotas = policy.quotas().iter().flat_map(|(entity, rates)| {
         rates.iter().map(|(kind, rate)| Quota {
-            user: text(&entity.user),
-            client_id: text(&entity.client),
-            ip: text(&entity.ip),
+            user: display_name(&entity.user),
+            client_id: display_name(&entity.client),
+            ip: display_name(&entity.ip),
             kind: kind.name().to_owned(),
             value: Some(rate.get()),
             problem: entity.defect().map(|defect| defect.to_string()),
@@ -259,22 +275,34 @@ pub(crate) async fn quotas(call: Call, (): ()) -> Result<Json<List<Quota>>> {
 
 /// Sets one quota of a user, client id or address, or removes it if its value is null.
 pub(crate) async fn set_quota(call: Call, Json(quota): Json<Quota>) -> Result<()> {
-    let kinds = || QuotaKind::ALL.map(QuotaKind::name).join(", ");
+    let kind_names = || QuotaKind::ALL.map(QuotaKind::name).join(", ");
     let kind = QuotaKind::named(&quota.kind)
-        .ok_or_else(|| invalid(format!("The kind must be one of {}.", kinds())))?;
+        .ok_or_else(|| invalid(format!("The kind must be one of {}.", kind_names())))?;
     let parts = [("user", &quota.user), ("client-id", &quota.client_id), ("ip", &quota.ip)];
-    let is_name = |name: &&str| *name != DEFAULT_ENTITY || quota.problem.is_some();
-    let parts = parts.map(|(part, name)| Some((part, Some(name.as_deref()?).filter(is_name))));
-    let written = Entity::from_parts(parts.into_iter().flatten()).unwrap_or_default();
+    // `<default>` means the default entity, unless the client repeats the `problem` of a listed quota that has this literal name.
+    let is_literal_name = |name: &&str| *name != DEFAULT_ENTITY || quota.problem.is_some();
+    let parts = parts.map(|(entity_type, name)| {
+        Some((entity_type, Some(name.as_deref()?).filter(is_literal_name)))
+    });
+    let literal_entity = Entity::from_parts(parts.into_iter().flatten()).unwrap_or_default();
 
     let entity = if quota.value.is_some() {
-        written.to_effective().map_err(invalid)?
+        // A new quota gets the normalized names, and is rejected if it could match no client.
+        literal_entity.to_effective().map_err(invalid)?
     } else {
-        // A stored quota is removed by the name that the list shows, however odd that is.
+        // A stored quota is removed by the name that the list shows, however odd that is. Any other name is normalized.
         let policy = call.gateway().guard().policy();
         let is_stored =
-            policy.quotas().get(&written).is_some_and(|rates| rates.contains_key(&kind));
-        if is_stored || quota.problem.is_some() { written } else { written.as_meant() }
+            policy.quotas().get(&literal_entity).is_some_and(|rates| rates.contains_key(&kind));
+        if is_stored || quota.problem.is_some() {
+            literal_entity
+        } else {
+            literal_entity.as_meant()
+        }
     };
-    apply(&call, vec![Change::SetQuota { entity, kind, rate: quota.value.map(Rate::new) }]).await
+    apply_policy_changes(
+        &call,
+        vec![Change::SetQuota { entity, kind, rate: quota.value.map(Rate::new) }],
+    )
+    .await
 }

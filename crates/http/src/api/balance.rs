@@ -1,4 +1,4 @@
-//! The placement of replicas: each node's share, the moves, and what steers them.
+//! The placement of replicas: each node's load, the reassignments, and the commands for the balancer.
 
 use broker::{BalanceCommand, MoveView, NodeId, NodeView, Reason, Service};
 use schemars::JsonSchema;
@@ -10,7 +10,7 @@ use crate::exchange::{Json, Query};
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Wanted {
+pub(crate) struct BalanceQuery {
     /// Whether the planned moves include those of a rebalance.
     #[serde(default)]
     dry_run: bool,
@@ -25,7 +25,7 @@ pub(crate) struct Balance {
     rebalancing: bool,
     /// What prevents moves from starting.
     obstacle: Option<String>,
-    nodes: Vec<Share>,
+    nodes: Vec<NodeBalance>,
     /// The first 1,000 moves in progress, and the first 1,000 planned moves.
     moves: Vec<Move>,
     running: usize,
@@ -34,7 +34,8 @@ pub(crate) struct Balance {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Share {
+#[schemars(rename = "Share")]
+struct NodeBalance {
     id: i32,
     alive: bool,
     #[schemars(with = "String", extend("enum" = ["serving", "drained", "leaving"]))]
@@ -68,19 +69,22 @@ pub(crate) struct Factor {
     replication_factor: u16,
 }
 
-/// Shows the replicas and leaders of each node, and the running and planned moves.
-pub(crate) async fn show(call: Call, Query(wanted): Query<Wanted>) -> Result<Json<Balance>> {
-    let overview = call.agent.overview(wanted.dry_run).await?;
-    let share = |NodeView {
-                     node,
-                     is_alive,
-                     service,
-                     leaders,
-                     replicas,
-                     replicas_after,
-                     bytes,
-                     disk_percent,
-                 }| Share {
+/// Shows the replicas and leaders of each node, and the running and planned reassignments. With `dry_run`, the planned ones include those that a rebalance would add.
+pub(crate) async fn describe_balance(
+    call: Call,
+    Query(query): Query<BalanceQuery>,
+) -> Result<Json<Balance>> {
+    let overview = call.agent.overview(query.dry_run).await?;
+    let to_node_load = |NodeView {
+                            node,
+                            is_alive,
+                            service,
+                            leaders,
+                            replicas,
+                            replicas_after,
+                            bytes,
+                            disk_percent,
+                        }| NodeBalance {
         id: node.0,
         alive: is_alive,
         service,
@@ -92,7 +96,7 @@ pub(crate) async fn show(call: Call, Query(wanted): Query<Wanted>) -> Result<Jso
     };
 
     let ids = |nodes: Vec<NodeId>| nodes.iter().map(|node| node.0).collect();
-    let step = |MoveView { topic, partition, from, to, bytes, copied, reason }| Move {
+    let to_move = |MoveView { topic, partition, from, to, bytes, copied, reason }| Move {
         topic,
         partition,
         from: ids(from),
@@ -107,8 +111,8 @@ pub(crate) async fn show(call: Call, Query(wanted): Query<Wanted>) -> Result<Jso
         paused: overview.is_paused,
         rebalancing: overview.is_evening,
         obstacle: overview.obstacle,
-        nodes: overview.nodes.into_iter().map(share).collect(),
-        moves: overview.running.into_iter().chain(overview.planned).map(step).collect(),
+        nodes: overview.nodes.into_iter().map(to_node_load).collect(),
+        moves: overview.running.into_iter().chain(overview.planned).map(to_move).collect(),
         running: overview.running_count,
         planned: overview.planned_count,
         bytes_left: overview.bytes_left,
@@ -119,38 +123,34 @@ pub(crate) async fn rebalance(call: Call, (): ()) -> Result<()> {
     Ok(call.agent.steer_balancer(BalanceCommand::Rebalance).await?)
 }
 
-pub(crate) async fn pause(call: Call, (): ()) -> Result<()> {
+pub(crate) async fn pause_balancer(call: Call, (): ()) -> Result<()> {
     Ok(call.agent.steer_balancer(BalanceCommand::Pause(true)).await?)
 }
 
-pub(crate) async fn resume(call: Call, (): ()) -> Result<()> {
+pub(crate) async fn resume_balancer(call: Call, (): ()) -> Result<()> {
     Ok(call.agent.steer_balancer(BalanceCommand::Pause(false)).await?)
 }
 
-pub(crate) async fn drain(call: Call, (): ()) -> Result<()> {
-    serve(&call, Service::Drained).await
+pub(crate) async fn drain_node(call: Call, (): ()) -> Result<()> {
+    set_node_state(&call, Service::Drained).await
 }
 
-pub(crate) async fn undrain(call: Call, (): ()) -> Result<()> {
-    serve(&call, Service::Serving).await
+pub(crate) async fn undrain_node(call: Call, (): ()) -> Result<()> {
+    set_node_state(&call, Service::Serving).await
 }
 
-pub(crate) async fn remove(call: Call, (): ()) -> Result<()> {
-    serve(&call, Service::Leaving).await
+pub(crate) async fn remove_node(call: Call, (): ()) -> Result<()> {
+    set_node_state(&call, Service::Leaving).await
 }
 
-async fn serve(call: &Call, service: Service) -> Result<()> {
-    let node = call.number("node")?;
-    Ok(call.agent.steer_balancer(BalanceCommand::Serve(NodeId(node), service)).await?)
+/// Tells the balancer whether the node in the path serves, is drained of its leaders, or leaves the cluster.
+async fn set_node_state(call: &Call, state: Service) -> Result<()> {
+    let node = call.integer_path_param("node")?;
+    Ok(call.agent.steer_balancer(BalanceCommand::Serve(NodeId(node), state)).await?)
 }
 
-/// Begins to change a topic's replication factor.
-pub(crate) async fn set_factor(call: Call, Json(wanted): Json<Factor>) -> Result<()> {
-    Ok(call
-        .agent
-        .steer_balancer(BalanceCommand::Factor(
-            call.name("topic").to_owned(),
-            wanted.replication_factor,
-        ))
-        .await?)
+/// Has the balancer begin to change the replication factor of the topic in the path.
+pub(crate) async fn set_replication_factor(call: Call, Json(request): Json<Factor>) -> Result<()> {
+    let command = BalanceCommand::Factor(call.name("topic").to_owned(), request.replication_factor);
+    Ok(call.agent.steer_balancer(command).await?)
 }

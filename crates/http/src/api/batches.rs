@@ -1,4 +1,4 @@
-//! Assigns the records of a request to partitions and batches, in the way that an earlier attempt has.
+//! Assigns the records of a produce request to partitions and batches, in the same way as an earlier attempt with its idempotency key.
 
 use std::collections::BTreeMap;
 
@@ -15,11 +15,11 @@ const BATCH_OVERHEAD: usize = 61;
 const RECORD_OVERHEAD: usize = 36;
 /// The most bytes that the format adds to a header.
 const HEADER_OVERHEAD: usize = 10;
-/// Room for the header with which the gateway names the author of a delayed record.
+/// Space for the header with which the gateway names the author of a delayed record.
 const AUTHOR_OVERHEAD: usize = 512;
 
 /// Where the records of a request go.
-pub(super) struct Layout {
+pub(super) struct PartitionAssignment {
     /// The request's idempotency key, for this assignment.
     pub key: Option<IdempotencyKey>,
     pub partitions: BTreeMap<i32, PartitionRecords>,
@@ -31,67 +31,78 @@ pub(super) struct PartitionRecords {
     /// Their indexes in the request.
     indexes: Vec<usize>,
     /// The lengths of the batches that an earlier attempt has stored.
-    stored: Vec<usize>,
+    stored_batch_lens: Vec<usize>,
 }
 
-impl Layout {
-    /// Validates the records, and assigns them to partitions. If the topic has grown within
-    /// `remembered_ms`, first looks for an attempt from before.
-    pub(super) async fn find(
+impl PartitionAssignment {
+    /// Validates the records of a produce request, and assigns them to partitions.
+    ///
+    /// A retry with the same idempotency key has to use the same partitions to be deduplicated. So if partitions were added within `dedup_window_ms`, this first looks for an attempt that was stored with an earlier partition count.
+    pub(super) async fn resolve(
         agent: &Agent,
         topic: &TopicImage,
-        drafts: &[Draft],
+        records: &[Draft],
         key: Option<IdempotencyKey>,
-        remembered_ms: u64,
-    ) -> Result<Layout> {
-        validate(topic, drafts)?;
+        dedup_window_ms: u64,
+    ) -> Result<PartitionAssignment> {
+        validate_records(topic, records)?;
         let env = agent.gateway().env();
         let Some(key) = key else {
-            let partitions = assign(drafts, &env.random.id(), topic.partitions.len());
-            return Ok(Layout { key: None, partitions });
+            // The records without a key share one random partition.
+            let partitions = assign_partitions(records, &env.random.id(), topic.partitions.len());
+            return Ok(PartitionAssignment { key: None, partitions });
         };
 
-        let layout = |growths, count| Layout {
-            key: Some(key.after_growths(growths)),
-            partitions: assign(drafts, key.seed(), count),
+        let assignment_for = |earlier_growths, partition_count| PartitionAssignment {
+            key: Some(key.after_growths(earlier_growths)),
+            partitions: assign_partitions(records, key.seed(), partition_count),
         };
-        let forgotten_ms = env.clock.wall_ms().saturating_sub_unsigned(remembered_ms);
-        for (growths, growth) in topic.growths.iter().enumerate() {
-            if growth.time_ms > forgotten_ms {
-                let mut earlier = layout(growths, growth.partitions_before);
-                if earlier.recall(agent, topic).await? {
+        let window_start_ms = env.clock.wall_ms().saturating_sub_unsigned(dedup_window_ms);
+        // A growth is one increase of the topic's partition count.
+        for (earlier_growths, growth) in topic.growths.iter().enumerate() {
+            if growth.time_ms > window_start_ms {
+                let mut earlier = assignment_for(earlier_growths, growth.partitions_before);
+                let was_attempted = earlier.load_stored_batches(agent, topic).await?;
+                if was_attempted {
                     return Ok(earlier);
                 }
             }
         }
-        Ok(layout(topic.growths.len(), topic.partitions.len()))
+        Ok(assignment_for(topic.growths.len(), topic.partitions.len()))
     }
 
-    /// Asks the partitions what earlier attempts have stored. Returns whether there is anything.
-    pub(super) async fn recall(&mut self, agent: &Agent, topic: &TopicImage) -> Result<bool> {
+    /// Asks the partitions which batches earlier attempts with this idempotency key have stored, so that a retry can form the same batches. Returns whether there are any.
+    pub(super) async fn load_stored_batches(
+        &mut self,
+        agent: &Agent,
+        topic: &TopicImage,
+    ) -> Result<bool> {
         let Some(key) = &self.key else { return Ok(false) };
-        let asking = self.partitions.keys().map(|number| agent.stored_batches(topic, *number, key));
-        let found = try_join_all(Vec::from_iter(asking)).await?;
-        for (records, stored) in self.partitions.values_mut().zip(found) {
-            records.stored = stored;
+        let requests = self
+            .partitions
+            .keys()
+            .map(|partition_index| agent.stored_batches(topic, *partition_index, key));
+        let responses = try_join_all(Vec::from_iter(requests)).await?;
+        for (records, batch_lens) in self.partitions.values_mut().zip(responses) {
+            records.stored_batch_lens = batch_lens;
         }
-        Ok(self.partitions.values().any(|records| !records.stored.is_empty()))
+        Ok(self.partitions.values().any(|records| !records.stored_batch_lens.is_empty()))
     }
 }
 
 impl PartitionRecords {
-    /// The indexes of the records in each batch: first those that are stored, then new ones of at most `bytes_max`.
-    pub(super) fn batches(&self, drafts: &[Draft], bytes_max: usize) -> Vec<&[usize]> {
-        let mut stored = self.stored.iter().copied();
+    /// Splits this partition's records into batches, and returns the indexes into `records` for each. It first repeats the batches that an earlier attempt has stored, so that they are deduplicated. New ones have at most `bytes_max`, but at least one record.
+    pub(super) fn split_into_batches(&self, records: &[Draft], bytes_max: usize) -> Vec<&[usize]> {
+        let mut stored_lens = self.stored_batch_lens.iter().copied();
         let mut rest = self.indexes.as_slice();
         let mut batches = Vec::new();
         while !rest.is_empty() {
             let mut bytes = BATCH_OVERHEAD;
             let fitting = rest.iter().take_while(|index| {
-                bytes += size_max(&drafts[**index]);
+                bytes += max_encoded_size(&records[**index]);
                 bytes <= bytes_max
             });
-            let len = stored.next().unwrap_or_else(|| fitting.count()).clamp(1, rest.len());
+            let len = stored_lens.next().unwrap_or_else(|| fitting.count()).clamp(1, rest.len());
             let (batch, later) = rest.split_at(len);
             batches.push(batch);
             rest = later;
@@ -100,37 +111,50 @@ impl PartitionRecords {
     }
 }
 
-fn validate(topic: &TopicImage, drafts: &[Draft]) -> Result<()> {
-    for draft in drafts {
-        if let Some(partition) = draft.partition {
+/// Fails if a record names a partition that the topic lacks, or has a negative timestamp.
+fn validate_records(topic: &TopicImage, records: &[Draft]) -> Result<()> {
+    for record in records {
+        if let Some(partition) = record.partition {
             topic.partition(partition).ok_or_else(|| no_such("partition", partition))?;
         }
         // A record that was copied from a log may have -1, which stands for no timestamp.
-        let timestamp_min = if draft.is_copy { -1 } else { 0 };
-        if draft.timestamp.is_some_and(|timestamp| timestamp < timestamp_min) {
+        let timestamp_min = if record.is_copy { -1 } else { 0 };
+        if record.timestamp.is_some_and(|timestamp| timestamp < timestamp_min) {
             return Err(invalid("A timestamp cannot be negative."));
         }
     }
     Ok(())
 }
 
-/// Records without a key or a partition go to the partition of `shared_key`, so they stay in order.
-fn assign(drafts: &[Draft], shared_key: &[u8], count: usize) -> BTreeMap<i32, PartitionRecords> {
+/// Groups the indexes of the records by partition: the one that a record names, or else the one for its key. Records with neither go to the partition of `fallback_key`, so they stay in order.
+fn assign_partitions(
+    records: &[Draft],
+    fallback_key: &[u8],
+    partition_count: usize,
+) -> BTreeMap<i32, PartitionRecords> {
     let mut partitions = BTreeMap::<i32, PartitionRecords>::new();
-    for (index, draft) in drafts.iter().enumerate() {
-        let by_key =
-            || client::partition_for_key(draft.key.as_deref().unwrap_or(shared_key), count);
-        partitions.entry(draft.partition.unwrap_or_else(by_key)).or_default().indexes.push(index);
+    for (index, record) in records.iter().enumerate() {
+        let by_key = || {
+            client::partition_for_key(
+                record.key.as_deref().unwrap_or(fallback_key),
+                partition_count,
+            )
+        };
+        partitions.entry(record.partition.unwrap_or_else(by_key)).or_default().indexes.push(index);
     }
     partitions
 }
 
 /// An upper bound on the bytes that a record takes in a batch.
-fn size_max(draft: &Draft) -> usize {
+fn max_encoded_size(record: &Draft) -> usize {
     let len = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
-    let headers: usize =
-        draft.headers.iter().map(|(name, value)| HEADER_OVERHEAD + name.len() + len(value)).sum();
-    let is_delayed = draft.headers.iter().any(|(name, _)| name.starts_with("walser-deliver-"));
-    let author = if is_delayed { AUTHOR_OVERHEAD } else { 0 };
-    RECORD_OVERHEAD + len(draft.key.as_deref()) + len(draft.value.as_deref()) + headers + author
+    let header_bytes: usize =
+        record.headers.iter().map(|(name, value)| HEADER_OVERHEAD + name.len() + len(value)).sum();
+    let is_delayed = record.headers.iter().any(|(name, _)| name.starts_with("walser-deliver-"));
+    let author_bytes = if is_delayed { AUTHOR_OVERHEAD } else { 0 };
+    RECORD_OVERHEAD
+        + len(record.key.as_deref())
+        + len(record.value.as_deref())
+        + header_bytes
+        + author_bytes
 }

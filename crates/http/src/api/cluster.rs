@@ -94,49 +94,52 @@ pub(crate) struct Elected {
     elected: usize,
 }
 
-fn address(node: &BrokerImage) -> String {
+fn first_address(node: &BrokerImage) -> String {
     node.endpoints.first().map(broker::address).unwrap_or_default()
 }
 
-/// Describes the cluster, with the totals of the last survey.
-pub(crate) async fn show(call: Call, (): ()) -> Result<Json<Cluster>> {
-    let survey = call.gateway().surveyor().survey().await;
+/// Describes the cluster: its nodes and topics from the metadata, and the totals and their history from the statistics last collected from all nodes.
+pub(crate) async fn describe_cluster(call: Call, (): ()) -> Result<Json<Cluster>> {
+    let stats = call.gateway().surveyor().survey().await;
     let gateway = call.gateway();
     let [records_per_second, bytes, lag] = call.gateway().surveyor().history.lock().totals();
     let image = gateway.image();
-    let condition = gateway.condition();
-    let sizes: Vec<_> =
-        image.topics().filter(|it| !it.internal).map(|it| it.partitions.len()).collect();
+    let health = gateway.condition();
+    let partition_counts: Vec<_> = image
+        .topics()
+        .filter(|topic| !topic.internal)
+        .map(|topic| topic.partitions.len())
+        .collect();
     Ok(Json(Cluster {
         id: image.cluster_id().to_owned(),
         version: env!("CARGO_PKG_VERSION"),
         node: gateway.node().0,
-        controller: gateway.quorum_status().leader.map(|it| it.0),
-        bootstrap: image.broker(gateway.node()).map(address).unwrap_or_default(),
+        controller: gateway.quorum_status().leader.map(|leader| leader.0),
+        bootstrap: image.broker(gateway.node()).map(first_address).unwrap_or_default(),
         nodes: image.brokers().count(),
-        nodes_alive: image.brokers().filter(|node| condition.is_up(node.id)).count(),
-        topics: sizes.len(),
-        partitions: sizes.iter().sum(),
-        groups: survey.groups.len(),
-        bytes: survey.total.bytes,
-        lag: survey.lag(),
-        open_letters: survey.total.open_letters.unwrap_or(0),
-        under_replicated: survey.counts.under_replicated,
-        offline: survey.counts.offline,
-        records_per_second: survey.total.records_per_second,
+        nodes_alive: image.brokers().filter(|node| health.is_up(node.id)).count(),
+        topics: partition_counts.len(),
+        partitions: partition_counts.iter().sum(),
+        groups: stats.groups.len(),
+        bytes: stats.total.bytes,
+        lag: stats.lag(),
+        open_letters: stats.total.open_letters.unwrap_or(0),
+        under_replicated: stats.counts.under_replicated,
+        offline: stats.counts.offline,
+        records_per_second: stats.total.records_per_second,
         history: History { records_per_second, bytes, lag },
-        as_of: survey.time_ms,
-        missing_nodes: survey.missing.clone(),
+        as_of: stats.time_ms,
+        missing_nodes: stats.missing.clone(),
     }))
 }
 
-/// Lists the nodes, each with its role in the quorum, and with its partition counts and disks from the latest survey of the cluster.
-pub(crate) async fn nodes(call: Call, (): ()) -> Result<Json<Page<Node>>> {
-    let survey = call.gateway().surveyor().survey().await;
+/// Lists the nodes, each with its role in the metadata quorum, and with its partition counts and disks from the statistics last collected from all nodes.
+pub(crate) async fn list_nodes(call: Call, (): ()) -> Result<Json<Page<Node>>> {
+    let stats = call.gateway().surveyor().survey().await;
     let image = call.gateway().image();
     let quorum = call.gateway().quorum_status();
-    let condition = call.gateway().condition();
-    let disk = |monitor::Disk { path, total_bytes, free_bytes, used_bytes, error, .. }| Disk {
+    let health = call.gateway().condition();
+    let to_disk = |monitor::Disk { path, total_bytes, free_bytes, used_bytes, error, .. }| Disk {
         path,
         total_bytes,
         free_bytes,
@@ -144,46 +147,51 @@ pub(crate) async fn nodes(call: Call, (): ()) -> Result<Json<Page<Node>>> {
         error,
     };
 
-    let page = Page::of(&survey, &image.brokers().collect::<Vec<_>>(), 0, Some(PAGE_MAX), |node| {
-        let figures = survey.nodes.get(&node.id);
+    let page = Page::of(&stats, &image.brokers().collect::<Vec<_>>(), 0, Some(PAGE_MAX), |node| {
+        let node_stats = stats.nodes.get(&node.id);
         Node {
             id: node.id.0,
-            address: address(node),
+            address: first_address(node),
             rack: node.rack.clone(),
-            alive: condition.is_up(node.id),
+            alive: health.is_up(node.id),
             role: match node.id {
                 id if quorum.leader == Some(id) => "leader",
-                id if quorum.voters.iter().any(|it| it.node == id) => "voter",
+                id if quorum.voters.iter().any(|voter| voter.node == id) => "voter",
                 _ => "observer",
             },
-            leaders: figures.map_or(0, |it| it.led.partitions),
-            replicas: figures.map_or(0, |it| it.replicas),
-            disks: figures.iter().flat_map(|it| &it.disks).cloned().map(disk).collect(),
+            leaders: node_stats.map_or(0, |node_stats| node_stats.led.partitions),
+            replicas: node_stats.map_or(0, |node_stats| node_stats.replicas),
+            disks: node_stats
+                .iter()
+                .flat_map(|node_stats| &node_stats.disks)
+                .cloned()
+                .map(to_disk)
+                .collect(),
         }
     });
     page.map(Json)
 }
 
-/// Lists the recent changes of leaders, without the topics that the caller may not describe.
-pub(crate) async fn elections(call: Call, (): ()) -> Result<Json<Elections>> {
+/// Lists the recent changes of leaders, without the topics that the caller may not describe. An election without a partition is one of the controller.
+pub(crate) async fn list_elections(call: Call, (): ()) -> Result<Json<Elections>> {
     let not_preferred = call.gateway().surveyor().survey().await.counts.not_preferred;
     let history = call.gateway().surveyor().history.lock();
-    let seen = history
-        .elections()
-        .filter(|it| it.place.as_ref().is_none_or(|(topic, _)| call.sees_topic(topic)));
-    let items = seen.map(|it| {
-        let (topic, partition) = it.place.clone().unzip();
+    let visible = history.elections().filter(|election| {
+        election.place.as_ref().is_none_or(|(topic, _)| call.can_describe_topic(topic))
+    });
+    let items = visible.map(|election| {
+        let (topic, partition) = election.place.clone().unzip();
         Election {
-            time: it.time_ms,
+            time: election.time_ms,
             topic,
             partition,
-            from: it.from.map(|it| it.0),
-            to: it.to.map(|it| it.0),
+            from: election.from.map(|node| node.0),
+            to: election.to.map(|node| node.0),
         }
     });
     Ok(Json(Elections { not_preferred, items: items.collect() }))
 }
 
-pub(crate) async fn elect(call: Call, (): ()) -> Result<Json<Elected>> {
+pub(crate) async fn elect_preferred_leaders(call: Call, (): ()) -> Result<Json<Elected>> {
     Ok(Json(Elected { elected: call.agent.elect_preferred().await? }))
 }

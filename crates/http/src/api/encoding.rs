@@ -16,4 +16,5 @@ pub struct SchemaChoice {
 }
 
 /// The schemas of keys and of values.
+#[deprecated = "RN:pub:1501240:Choices:KeyValueSchemas"]
 pub type Choices = [Option<SchemaChoice>; 2];

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::response::Response;
 use broker::security::Portion;
+use client::Isolation;
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use schemars::JsonSchema;
@@ -18,20 +19,21 @@ use crate::call::Call;
 use crate::error::{Code, Result};
 use crate::exchange::Query;
 use crate::limits::STREAMS_MAX;
-use crate::reading::cursor::{self, Origin, TopicName};
-use crate::reading::fetch::Source;
-use crate::reading::filter::Selector;
+use crate::reading::cursor::{self, StartPosition, TopicName};
+use crate::reading::fetch::TopicReader;
+use crate::reading::filter::DecodingFilter;
 use crate::reading::filter::tree::Filter;
-use crate::reading::tail::{Event, Events, Plan, Tail};
+use crate::reading::tail::{Events, StreamEvent, TailRequest, TopicTail};
 use crate::response::{header, set, typed};
-use crate::websocket::Upgrade;
+use crate::websocket::ValidatedUpgrade;
 
 /// The media type of Server-Sent Events.
+#[deprecated = "RN:pub:9832629:EVENTS:EVENT_STREAM_TYPE"]
 pub const EVENTS: &str = "text/event-stream";
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Wanted {
+pub(crate) struct StreamQuery {
     /// `end` (the default), `start`, an offset or `@MILLISECONDS`.
     from: Option<String>,
     /// The id of the last received event, to resume after it. The `Last-Event-ID` header takes precedence.
@@ -56,19 +58,32 @@ pub(crate) struct Wanted {
     rate: Option<NonZeroUsize>,
 }
 
+impl StreamQuery {
+    fn isolation(&self) -> Isolation {
+        if self.uncommitted { Isolation::ReadUncommitted } else { Isolation::ReadCommitted }
+    }
+}
+
 /// Streams a topic's records over a WebSocket if the request asks for an upgrade, and otherwise as Server-Sent Events.
-pub(crate) async fn follow(mut call: Call, Query(wanted): Query<Wanted>) -> Result<Response> {
-    let upgrade = Upgrade::of(&mut call).await?;
-    let events = open(call, wanted).await?;
+pub(crate) async fn stream_records(
+    mut call: Call,
+    Query(query): Query<StreamQuery>,
+) -> Result<Response> {
+    let upgrade = ValidatedUpgrade::of(&mut call).await?;
+    let events = open_event_stream(call, query).await?;
     if let Some(upgrade) = upgrade {
-        let messages =
-            events.flat_map(stream::iter).map(|(event, id)| as_message(event, id.as_deref()));
+        let messages = events
+            .flat_map(stream::iter)
+            .map(|(event, id)| format_websocket_message(event, id.as_deref()));
         return Ok(upgrade.send(messages.boxed()));
     }
-    Ok(event_stream(Body::from_stream(events.map(|it| Ok::<_, Infallible>(as_text(it))))))
+    Ok(event_stream(Body::from_stream(
+        events.map(|events| Ok::<_, Infallible>(format_sse(events))),
+    )))
 }
 
 /// Builds a response whose body is a stream of Server-Sent Events.
+#[deprecated = "RN:pub:4238820:event_stream:event_stream_response"]
 pub fn event_stream(body: Body) -> Response {
     let mut response = typed(EVENTS, body);
     // Otherwise nginx holds events back.
@@ -77,88 +92,99 @@ pub fn event_stream(body: Body) -> Response {
 }
 
 /// Counts a stream against the node's and the user's limits, until the result is dropped. Fails if a limit is reached.
+#[deprecated = "RN:pub:4975418:stream_place:acquire_stream_permit"]
 pub fn stream_place(call: &Call) -> Result<Portion> {
-    let permit = call.app.streams.take(call.agent.caller(), 1, STREAMS_MAX);
+    let permit = call.app.stream_permits.take(call.agent.caller(), 1, STREAMS_MAX);
     permit.ok_or_else(|| {
         Code::Busy.says("This node has too many streams. Try another node, or later.")
     })
 }
 
-/// Opens the stream of events for the topic in the path. It resumes at the client's last event id, or else starts at `from`.
-async fn open(call: Call, wanted: Wanted) -> Result<BoxStream<'static, Events>> {
+/// Opens the endless stream of record events for the topic in the path. It resumes at the client's last event id, or else starts at `from`. The first event is `Ready`, and an error ends the stream with a `Failure`.
+async fn open_event_stream(call: Call, query: StreamQuery) -> Result<BoxStream<'static, Events>> {
     let permit = stream_place(&call)?;
-    let filter = Filter::new(wanted.key, wanted.contains.as_deref(), wanted.filter.as_deref())?
-        .and_message_key(wanted.message_key);
-    let filter = Arc::new(Selector { filter, decoder: call.decoder() });
-    let source = Source::of(&call, wanted.uncommitted)?;
-    let partitions = cursor::partitions(&source.topic, wanted.partition)?;
-    cursor::check_count(partitions.len())?;
+    let isolation = query.isolation();
+    let filter = Filter::new(query.key, query.contains.as_deref(), query.filter.as_deref())?
+        .and_message_key(query.message_key);
+    let filter = Arc::new(DecodingFilter { filter, decoder: call.decoder() });
+    let reader = TopicReader::of(&call, isolation)?;
+    let partitions = cursor::partition_indexes(&reader.topic, query.partition)?;
+    cursor::check_partition_count(partitions.len())?;
 
-    let last_id = header(&call.head.headers, "last-event-id").filter(|it| !it.is_empty());
-    let last_id = last_id.or(wanted.cursor.as_deref());
-    let is_recreated = call.gateway().image().had_topic(&source.topic.name);
-    let name = if is_recreated { TopicName::Reused } else { TopicName::New };
-    let known = last_id.map(|id| cursor::resume_after(id, &source.topic, name)).transpose()?;
+    let last_id = header(&call.head.headers, "last-event-id").filter(|id| !id.is_empty());
+    let last_id = last_id.or(query.cursor.as_deref());
+    let is_recreated = call.gateway().image().had_topic(&reader.topic.name);
+    let name_history = if is_recreated { TopicName::Reused } else { TopicName::New };
+    let resume_point =
+        last_id.map(|id| cursor::resume_after(id, &reader.topic, name_history)).transpose()?;
 
-    let (positions, epochs) = match known {
+    let (positions, epochs) = match resume_point {
         // A partition that the cursor lacks is newer than the cursor, so all its records are new.
-        Some((known, epochs)) => (
-            partitions.iter().map(|it| (*it, known.get(it).copied().unwrap_or(0))).collect(),
+        Some((offsets, epochs)) => (
+            partitions
+                .iter()
+                .map(|index| (*index, offsets.get(index).copied().unwrap_or(0)))
+                .collect(),
             epochs,
         ),
         None => {
-            let last =
-                |it: &i32| (*it, source.topic.partition(*it).map_or(0, |it| it.leader_epoch.0));
-            let epochs = partitions.iter().map(last).collect();
-            let from = wanted.from.as_deref();
-            (source.locate(&partitions, Origin::parse("from", from)?).await?, epochs)
+            let current_epoch = |index: &i32| {
+                (
+                    *index,
+                    reader.topic.partition(*index).map_or(0, |partition| partition.leader_epoch.0),
+                )
+            };
+            let epochs = partitions.iter().map(current_epoch).collect();
+            let from = query.from.as_deref();
+            (reader.locate(&partitions, StartPosition::parse("from", from)?).await?, epochs)
         }
     };
 
-    let tail = Tail::new(
-        Plan {
+    let tail = TopicTail::new(
+        TailRequest {
             call,
-            source,
+            source: reader,
             filter,
-            only: wanted.partition,
-            rate: wanted.rate.map(NonZeroUsize::get),
+            only: query.partition,
+            rate: query.rate.map(NonZeroUsize::get),
         },
         positions,
         epochs,
     );
 
-    let ready = stream::iter([vec![(Event::Ready, tail.cursor())]]);
-    let rest = stream::unfold(Some((tail, permit)), |state| async move {
+    let ready = stream::iter([vec![(StreamEvent::Ready, tail.cursor())]]);
+    let later_events = stream::unfold(Some((tail, permit)), |state| async move {
         let (mut tail, permit) = state?;
         Some(match tail.next().await {
             Ok(events) => (events, Some((tail, permit))),
-            Err(error) => (vec![(Event::Failure(error), None)], None),
+            Err(error) => (vec![(StreamEvent::Failure(error), None)], None),
         })
     });
-    Ok(ready.chain(rest).boxed())
+    Ok(ready.chain(later_events).boxed())
 }
 
 /// The name of an event, and its data as one line of JSON.
-fn parts(event: Event) -> (&'static str, String) {
+fn event_name_and_data(event: StreamEvent) -> (&'static str, String) {
     match event {
-        Event::Ready => ("ready", "{}".to_owned()),
-        Event::Record(record) => ("record", record),
-        Event::Skipped(records) => ("skipped", json!({ "records": records }).to_string()),
-        Event::Idle => ("idle", "{}".to_owned()),
-        Event::Failure(error) => ("failure", json!(error).to_string()),
+        StreamEvent::Ready => ("ready", "{}".to_owned()),
+        StreamEvent::Record(record) => ("record", record),
+        StreamEvent::Skipped(records) => ("skipped", json!({ "records": records }).to_string()),
+        StreamEvent::Idle => ("idle", "{}".to_owned()),
+        StreamEvent::Failure(error) => ("failure", json!(error).to_string()),
     }
 }
 
 /// Formats events and their ids as Server-Sent Events.
-fn as_text(events: Events) -> String {
+fn format_sse(events: Events) -> String {
     let mut text = String::new();
     for (event, id) in events {
-        let (name, data) = parts(event);
+        let (name, data) = event_name_and_data(event);
         // Records have no name, so that they reach `onmessage`.
         let name = (name != "record").then_some(name);
         text.reserve(data.len() + 64);
         for (field, value) in [("event", name), ("id", id.as_deref()), ("data", Some(&data))] {
             if let Some(value) = value {
+                // Writing to a `String` cannot fail.
                 let _ = writeln!(text, "{field}: {value}");
             }
         }
@@ -167,8 +193,9 @@ fn as_text(events: Events) -> String {
     text
 }
 
-fn as_message(event: Event, id: Option<&str>) -> String {
-    let (name, data) = parts(event);
+/// Formats an event and its id as the JSON text of a WebSocket message.
+fn format_websocket_message(event: StreamEvent, id: Option<&str>) -> String {
+    let (name, data) = event_name_and_data(event);
     [r#"{"event":""#, name, r#"","id":"#, &json!(id).to_string(), r#","data":"#, &data, "}"]
         .concat()
 }

@@ -1,4 +1,4 @@
-//! Groups of all kinds. The list comes from the last survey, and one group from its coordinator.
+//! Groups of all kinds. The list comes from the statistics last collected from all nodes, and one group from its coordinator.
 //!
 //! Topics that the caller may not describe are left out, and do not count towards the lag.
 
@@ -16,7 +16,7 @@ use crate::call::Call;
 use crate::error::Result;
 use crate::exchange::{Json, Query};
 
-const TOPICS_SHOWN: usize = 10;
+const LISTED_TOPICS_MAX: usize = 10;
 
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Group {
@@ -66,7 +66,7 @@ struct GroupOffset {
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Listing {
+pub(crate) struct GroupListQuery {
     /// Text that the name must contain.
     #[serde(default)]
     q: String,
@@ -81,93 +81,109 @@ pub(crate) struct Listing {
 }
 
 /// Lists one page of the groups that the caller may describe. Their lag counts only the topics that the caller may describe.
-pub(crate) async fn list(call: Call, Query(listing): Query<Listing>) -> Result<Json<Page<Group>>> {
-    let survey = call.gateway().surveyor().survey().await;
-    let matches = page::containing(&listing.q);
+pub(crate) async fn list_groups(
+    call: Call,
+    Query(query): Query<GroupListQuery>,
+) -> Result<Json<Page<Group>>> {
+    let stats = call.gateway().surveyor().survey().await;
+    let matches_name = page::name_matcher(&query.q);
     let mut groups = Vec::new();
-    for group in survey
-        .groups
-        .iter()
-        .filter(|it| matches(&it.name) && call.may(Action::Describe, Resource::group(&it.name)))
-    {
-        let topics: Vec<_> = group.topics.iter().filter(|it| call.sees_topic(&it.0)).collect();
-        if listing.topic.as_deref().is_none_or(|wanted| topics.iter().any(|it| *it.0 == *wanted)) {
-            let lag: i64 = topics.iter().flat_map(|it| &it.1).filter_map(|it| it.lag).sum();
+    for group in stats.groups.iter().filter(|group| {
+        matches_name(&group.name) && call.may(Action::Describe, Resource::group(&group.name))
+    }) {
+        let topics: Vec<_> =
+            group.topics.iter().filter(|(topic, _)| call.can_describe_topic(topic)).collect();
+        let has_topic = |name: &str| topics.iter().any(|(topic, _)| **topic == *name);
+        if query.topic.as_deref().is_none_or(has_topic) {
+            let partitions = topics.iter().flat_map(|(_, partitions)| partitions);
+            let lag: i64 = partitions.filter_map(|partition| partition.lag).sum();
             groups.push((group, lag, topics));
         }
     }
 
     page::sort(
         &mut groups,
-        listing.sort.as_deref(),
+        query.sort.as_deref(),
         &[
-            ("name", |a, b| a.0.name.cmp(&b.0.name)),
-            ("lag", |a, b| a.1.cmp(&b.1)),
-            ("state", |a, b| a.0.state.cmp(&b.0.state)),
+            ("name", |(a, ..), (b, ..)| a.name.cmp(&b.name)),
+            ("lag", |(_, a_lag, _), (_, b_lag, _)| a_lag.cmp(b_lag)),
+            ("state", |(a, ..), (b, ..)| a.state.cmp(&b.state)),
         ],
     )?;
 
-    let page =
-        Page::of(&survey, &groups, listing.offset, listing.limit, |(group, lag, topics)| Group {
-            name: group.name.clone(),
-            kind: group.kind.clone(),
-            state: group.state.clone(),
-            topics: topics.iter().take(TOPICS_SHOWN).map(|it| it.0.clone()).collect(),
-            lag: *lag,
-            coordinator: group.coordinator,
-        });
+    let page = Page::of(&stats, &groups, query.offset, query.limit, |(group, lag, topics)| Group {
+        name: group.name.clone(),
+        kind: group.kind.clone(),
+        state: group.state.clone(),
+        topics: topics.iter().take(LISTED_TOPICS_MAX).map(|(topic, _)| topic.clone()).collect(),
+        lag: *lag,
+        coordinator: group.coordinator,
+    });
     page.map(Json)
 }
 
-/// Adds the lag, in messages, to each offset that has none. It stays unknown if the partition's leader does not respond.
-pub(super) async fn count_lags(call: &Call, offsets: &mut CommittedOffsets) {
-    let mut cursors = Vec::new();
-    let mut lags = Vec::new();
+/// Fills in the lag, in messages, of each committed offset that has none. It stays unknown if the partition's leader does not respond.
+pub(super) async fn fill_missing_lags(call: &Call, offsets: &mut CommittedOffsets) {
+    let mut positions = Vec::new();
+    let mut missing_lags = Vec::new();
     for (topic_partition, (offset, lag)) in offsets {
         if let (Some(offset), None) = (*offset, *lag) {
-            cursors.push((topic_partition.topic.to_string(), topic_partition.partition, offset));
-            lags.push(lag);
+            positions.push((topic_partition.topic.to_string(), topic_partition.partition, offset));
+            missing_lags.push(lag);
         }
     }
 
-    for (lag, count) in lags.into_iter().zip(insight::lags::count(&call.agent, cursors).await) {
+    for (lag, count) in
+        missing_lags.into_iter().zip(insight::lags::count(&call.agent, positions).await)
+    {
         *lag = count;
     }
 }
 
-/// Describes one group: its members, and its offset and lag in each partition.
-pub(crate) async fn show(call: Call, (): ()) -> Result<Json<GroupDetails>> {
-    let (group, mut committed, sees_all) = call.agent.describe_group(call.name("group")).await?;
-    let survey = call.gateway().surveyor().survey().await;
+/// Describes the group in the path: its members, and its committed offset and lag in each partition. Topics that the caller may not describe are left out.
+pub(crate) async fn describe_group(call: Call, (): ()) -> Result<Json<GroupDetails>> {
+    let (group, mut committed, sees_all_topics) =
+        call.agent.describe_group(call.name("group")).await?;
+    let stats = call.gateway().surveyor().survey().await;
     let image = call.gateway().image();
-    let owners: HashMap<_, _> = group
+    let member_by_partition: HashMap<_, _> = group
         .members
         .iter()
-        .flat_map(|it| it.partitions.iter().map(|place| (place, &it.id)))
+        .flat_map(|member| {
+            member.partitions.iter().map(|topic_partition| (topic_partition, &member.id))
+        })
         .collect();
-    for &place in owners.keys() {
-        committed.entry(place.clone()).or_default();
+    // An assigned partition is listed even if it has no committed offset.
+    for &topic_partition in member_by_partition.keys() {
+        committed.entry(topic_partition.clone()).or_default();
     }
 
-    count_lags(&call, &mut committed).await;
-    let offsets = committed.iter().map(|(place, &(committed, lag))| {
-        let extent =
-            image.topic(&place.topic).and_then(|it| survey.topic(it.id).extent(place.partition));
+    fill_missing_lags(&call, &mut committed).await;
+    let offsets = committed.iter().map(|(topic_partition, &(committed, lag))| {
+        let offset_range = image
+            .topic(&topic_partition.topic)
+            .and_then(|topic| stats.topic(topic.id).extent(topic_partition.partition));
         GroupOffset {
-            topic: place.topic.clone(),
-            partition: place.partition,
+            topic: topic_partition.topic.clone(),
+            partition: topic_partition.partition,
             committed,
-            end: extent.map(|it| it.end),
-            lag: lag.or(extent.zip(committed).map(|(extent, offset)| extent.lag(offset))),
-            member: owners.get(place).map(|id| id.to_string()),
+            end: offset_range.map(|offset_range| offset_range.end),
+            lag: lag.or(offset_range
+                .zip(committed)
+                .map(|(offset_range, offset)| offset_range.lag(offset))),
+            member: member_by_partition.get(topic_partition).map(|id| id.to_string()),
         }
     });
 
     let offsets: Vec<_> = offsets.collect();
     let members = group.members.iter().map(|member| {
-        let seen = member.partitions.iter();
-        let partitions =
-            seen.map(|it| Assigned { topic: it.topic.clone(), partition: it.partition }).collect();
+        let assignment = member.partitions.iter();
+        let partitions = assignment
+            .map(|assigned| Assigned {
+                topic: assigned.topic.clone(),
+                partition: assigned.partition,
+            })
+            .collect();
         Member {
             id: member.id.clone(),
             client_id: member.client_id.clone(),
@@ -179,7 +195,8 @@ pub(crate) async fn show(call: Call, (): ()) -> Result<Json<GroupDetails>> {
     let coordinator = call.agent.coordinator_of(&group.id);
     Ok(Json(GroupDetails {
         members: members.collect(),
-        history: if sees_all {
+        // The history is the lag over all topics, so it would reveal the hidden ones.
+        history: if sees_all_topics {
             call.gateway().surveyor().history.lock().lag(&group.id)
         } else {
             Series::new()
@@ -190,16 +207,16 @@ pub(crate) async fn show(call: Call, (): ()) -> Result<Json<GroupDetails>> {
             state: group.state,
             topics: offsets
                 .chunk_by(|a, b| a.topic == b.topic)
-                .take(TOPICS_SHOWN)
-                .map(|it| it[0].topic.clone())
+                .take(LISTED_TOPICS_MAX)
+                .map(|topic_offsets| topic_offsets[0].topic.clone())
                 .collect(),
-            lag: offsets.iter().filter_map(|it| it.lag).sum(),
-            coordinator: coordinator.map_or(-1, |it| it.0),
+            lag: offsets.iter().filter_map(|offset| offset.lag).sum(),
+            coordinator: coordinator.map_or(-1, |node| node.0),
         },
         offsets,
     }))
 }
 
-pub(crate) async fn delete(call: Call, (): ()) -> Result<()> {
+pub(crate) async fn delete_group(call: Call, (): ()) -> Result<()> {
     Ok(call.agent.delete_group(call.name("group")).await?)
 }

@@ -12,56 +12,61 @@ use crate::call::Call;
 use crate::error::Result;
 use crate::exchange::{Json, Query};
 
-pub(crate) async fn connections(
+pub(crate) async fn list_connections(
     call: Call,
-    Query(wanted): Query<connections::ViewQuery>,
+    Query(query): Query<connections::ViewQuery>,
 ) -> Result<Json<Listing<connections::OpenConnection>>> {
-    limit(wanted.limit, 1)?;
-    Ok(Json(connections::list(&call.agent, wanted).await?))
+    // Only validates the limit.
+    limit(query.limit, 1)?;
+    Ok(Json(connections::list(&call.agent, query).await?))
 }
 
-pub(crate) async fn close(call: Call, (): ()) -> Result<()> {
+pub(crate) async fn close_connection(call: Call, (): ()) -> Result<()> {
     Ok(connections::close(&call.agent, call.name("connection")).await?)
 }
 
-pub(crate) async fn backlogs(
+pub(crate) async fn list_backlogs(
     call: Call,
-    Query(wanted): Query<backlog::ViewQuery>,
+    Query(query): Query<backlog::ViewQuery>,
 ) -> Result<Json<Listing<Backlog>>> {
-    limit(wanted.limit, 1)?;
-    Ok(Json(backlog::list(&call.agent, wanted).await?))
+    // Only validates the limit.
+    limit(query.limit, 1)?;
+    Ok(Json(backlog::list(&call.agent, query).await?))
 }
 
-pub(crate) async fn peek(
+/// Shows the oldest unacknowledged messages of a backlog, without consuming them.
+pub(crate) async fn peek_backlog(
     call: Call,
-    Query(wanted): Query<peek::ViewQuery>,
+    Query(query): Query<peek::ViewQuery>,
 ) -> Result<Json<Listing<Unsettled>>> {
-    Ok(Json(peek::list(&call.agent, wanted).await?))
+    Ok(Json(peek::list(&call.agent, query).await?))
 }
 
-pub(crate) async fn route(
+/// Shows where a message would be routed, without sending it.
+pub(crate) async fn explain_route(
     call: Call,
-    Json(question): Json<Question>,
+    Json(request): Json<Question>,
 ) -> Result<Json<Listing<Step>>> {
-    Ok(Json(route::explain(&call.agent, question).await?))
+    Ok(Json(route::explain(&call.agent, request).await?))
 }
 
-pub(crate) async fn trace(
+pub(crate) async fn trace_message(
     call: Call,
-    Query(wanted): Query<trace::ViewQuery>,
+    Query(query): Query<trace::ViewQuery>,
 ) -> Result<Json<trace::Trace>> {
-    Ok(Json(trace::follow(&call.agent, wanted).await?))
+    Ok(Json(trace::follow(&call.agent, query).await?))
 }
 
-pub(crate) async fn drops(
+pub(crate) async fn list_dropped_messages(
     call: Call,
-    Query(wanted): Query<drops::ViewQuery>,
+    Query(query): Query<drops::ViewQuery>,
 ) -> Result<Json<Listing<drops::Dropped>>> {
-    limit(wanted.limit, 1)?;
-    Ok(Json(drops::list(&call.agent, wanted).await?))
+    // Only validates the limit.
+    limit(query.limit, 1)?;
+    Ok(Json(drops::list(&call.agent, query).await?))
 }
 
-pub(crate) async fn health(call: Call, (): ()) -> Result<Json<Health>> {
+pub(crate) async fn describe_health(call: Call, (): ()) -> Result<Json<Health>> {
     Ok(Json(health::show(&call.agent).await?))
 }
 
@@ -72,7 +77,8 @@ pub(crate) struct Stopping {
     reasons: Vec<String>,
 }
 
-pub(crate) async fn can_stop(call: Call, (): ()) -> Result<Json<Stopping>> {
+/// Tells whether every partition would still accept writes without the node in the path, and if not, why.
+pub(crate) async fn can_stop_node(call: Call, (): ()) -> Result<Json<Stopping>> {
     let node =
         call.name("node").parse().map_err(|_| gateway::no_such("node", call.name("node")))?;
     let (_, reasons) = health::can_stop(&call.agent, Some(node)).await?;

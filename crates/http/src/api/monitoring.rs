@@ -15,7 +15,7 @@ use crate::response::{JSON, typed};
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Wanted {
+pub(crate) struct MetricsQuery {
     /// `topics` and `partitions` add series. `strimzi` and `kafka_exporter` use the names of those projects.
     #[serde(default)]
     view: ViewName,
@@ -32,9 +32,12 @@ enum ViewName {
     KafkaExporter,
 }
 
-/// Renders the metrics of a view in the OpenMetrics format.
-pub(crate) async fn metrics(call: Call, Query(wanted): Query<Wanted>) -> Result<Response> {
-    let view = match wanted.view {
+/// Renders the metrics in the OpenMetrics format. The query's `view` chooses their detail and their names.
+pub(crate) async fn render_metrics(
+    call: Call,
+    Query(query): Query<MetricsQuery>,
+) -> Result<Response> {
+    let view = match query.view {
         ViewName::Node => View::Node,
         ViewName::Topics => View::Topics,
         ViewName::Partitions => View::Partitions,
@@ -46,34 +49,41 @@ pub(crate) async fn metrics(call: Call, Query(wanted): Query<Wanted>) -> Result<
     Ok(typed("application/openmetrics-text; version=1.0.0; charset=utf-8", text.into()))
 }
 
-pub(crate) async fn live(_: Call, (): ()) -> Result<Response> {
+pub(crate) async fn liveness_probe(_: Call, (): ()) -> Result<Response> {
     Ok(typed("text/plain", "ok\n".into()))
 }
 
 #[derive(Deserialize, JsonSchema)]
-pub(crate) struct Readiness {
+pub(crate) struct ReadinessQuery {
     /// Whether the check also fails until the node's replicas have caught up after a start.
     #[serde(default)]
     caught_up: bool,
 }
 
-/// The readiness probe. Fails if the node is stopping or cannot serve clients, and adds a warning if it is slow.
-pub(crate) async fn ready(call: Call, Query(wanted): Query<Readiness>) -> Result<Response> {
-    let leaving = call.app.is_leaving.load(Ordering::Relaxed).then_some("The node is stopping.");
-    match (call.gateway().slowness(), leaving.or_else(|| call.gateway().obstacle())) {
-        (Some(hung), Some(_)) if hung.is_critical => Err(Code::Unavailable.says(hung.summary)),
+/// The readiness probe. Fails if the node is stopping or cannot serve clients, and adds a warning if it is slow. With `caught_up`, it also fails until the node's replicas have caught up after its start.
+pub(crate) async fn readiness_probe(
+    call: Call,
+    Query(query): Query<ReadinessQuery>,
+) -> Result<Response> {
+    let stopping = call.app.is_stopping.load(Ordering::Relaxed).then_some("The node is stopping.");
+    let slowness = call.gateway().slowness();
+    let unready_reason = stopping.or_else(|| call.gateway().obstacle());
+    match (slowness, unready_reason) {
+        (Some(problem), Some(_)) if problem.is_critical => {
+            Err(Code::Unavailable.says(problem.summary))
+        }
         (_, Some(reason)) => Err(Code::Unavailable.says(reason)),
-        (_, None) if wanted.caught_up && !has_caught_up(&call) => {
+        (_, None) if query.caught_up && !has_caught_up(&call) => {
             Err(Code::Unavailable.says("Replicas of the node have not caught up since its start."))
         }
-        (Some(slow), None) => {
-            Ok(typed("text/plain", format!("ok\nwarning: {}\n", slow.summary).into()))
+        (Some(problem), None) => {
+            Ok(typed("text/plain", format!("ok\nwarning: {}\n", problem.summary).into()))
         }
-        (None, None) => live(call, ()).await,
+        (None, None) => liveness_probe(call, ()).await,
     }
 }
 
-/// Stays true once it is, so that a replica that lags later does not take the node out of a load balancer.
+/// Whether this node's replicas have been in sync at any probe since its start. It stays true once it is, so that a replica that lags later does not take the node out of a load balancer.
 fn has_caught_up(call: &Call) -> bool {
     let flag = &call.app.has_caught_up;
     if !flag.load(Ordering::Relaxed)
@@ -84,18 +94,18 @@ fn has_caught_up(call: &Call) -> bool {
     flag.load(Ordering::Relaxed)
 }
 
-pub(crate) async fn dashboard(call: Call, (): ()) -> Result<Response> {
-    Ok(document(&metrics::dashboard(&call.gateway().metrics())))
+pub(crate) async fn grafana_dashboard(call: Call, (): ()) -> Result<Response> {
+    Ok(pretty_json_response(&metrics::dashboard(&call.gateway().metrics())))
 }
 
-pub(crate) async fn alerts(call: Call, (): ()) -> Result<Response> {
-    Ok(document(&metrics::alert_rules(&call.gateway().metrics())))
+pub(crate) async fn prometheus_alert_rules(call: Call, (): ()) -> Result<Response> {
+    Ok(pretty_json_response(&metrics::alert_rules(&call.gateway().metrics())))
 }
 
-pub(crate) async fn openapi(call: Call, (): ()) -> Result<Response> {
+pub(crate) async fn openapi_document(call: Call, (): ()) -> Result<Response> {
     Ok(typed(JSON, call.app.openapi.clone().into()))
 }
 
-fn document(value: &Value) -> Response {
+fn pretty_json_response(value: &Value) -> Response {
     typed(JSON, format!("{value:#}\n").into())
 }

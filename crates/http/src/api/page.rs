@@ -29,49 +29,59 @@ pub(crate) struct Page<T> {
 }
 
 impl<T> Page<T> {
-    /// Builds the page of up to `most` items from `offset` on. Calls `row` only for those items.
+    /// Builds the page of up to `requested_limit` items (100 by default) from `offset` on. Calls `to_row` only for those items. The page also says when the cluster's `stats` were collected, and which nodes are missing from them.
+    #[deprecated = "RN:pub:5298967:of:build"]
     pub fn of<I>(
-        survey: &Survey,
-        all: &[I],
+        stats: &Survey,
+        all_items: &[I],
         offset: usize,
-        most: Option<usize>,
-        row: impl Fn(&I) -> T,
+        requested_limit: Option<usize>,
+        to_row: impl Fn(&I) -> T,
     ) -> Result<Page<T>> {
-        let items = all.iter().skip(offset).take(limit(most, 100)?).map(row).collect();
+        let items =
+            all_items.iter().skip(offset).take(limit(requested_limit, 100)?).map(to_row).collect();
         Ok(Page {
             items,
-            total: all.len(),
-            as_of: survey.time_ms,
-            missing_nodes: survey.missing.clone(),
+            total: all_items.len(),
+            as_of: stats.time_ms,
+            missing_nodes: stats.missing.clone(),
         })
     }
 }
 
-/// The length of a page. Fails if the caller asks for too many.
-pub fn limit(asked: Option<usize>, default: usize) -> Result<usize> {
-    match asked.unwrap_or(default) {
+/// The length of a page: `requested`, or else `default`. Fails if it is 0 or too large.
+#[deprecated = "RN:pub:9813887:limit:page_limit"]
+pub fn limit(requested: Option<usize>, default: usize) -> Result<usize> {
+    match requested.unwrap_or(default) {
         limit @ 1..=PAGE_MAX => Ok(limit),
         _ => Err(invalid(format!("The limit must be 1 to {PAGE_MAX}."))),
     }
 }
 
-/// Tells whether a name contains the text, in any case.
-pub(crate) fn containing(text: &str) -> impl Fn(&str) -> bool {
+/// Returns a predicate for whether a name contains `text`, ignoring case.
+pub(crate) fn name_matcher(text: &str) -> impl Fn(&str) -> bool {
     let text = text.to_lowercase();
     move |name| text.is_empty() || name.to_lowercase().contains(&text)
 }
 
-type Order<T> = (&'static str, fn(&T, &T) -> Ordering);
+/// A field name, and how to compare two items by it.
+type SortField<T> = (&'static str, fn(&T, &T) -> Ordering);
 
-/// Sorts by `FIELD`, or backwards by `-FIELD`. Equal items keep their order.
-pub(crate) fn sort<T>(items: &mut [T], by: Option<&str>, orders: &[Order<T>]) -> Result<()> {
-    let by = by.unwrap_or("name");
-    let Some((_, order)) = orders.iter().find(|it| it.0 == by.trim_start_matches('-')) else {
-        let fields: Vec<_> = orders.iter().map(|it| it.0).collect();
-        return Err(invalid(format!("Sort by one of {}.", fields.join(", "))));
+/// Sorts by the one of `fields` that `sort_by` names: `FIELD`, or `-FIELD` for backwards. The default is `name`. Equal items keep their order.
+pub(crate) fn sort<T>(
+    items: &mut [T],
+    sort_by: Option<&str>,
+    fields: &[SortField<T>],
+) -> Result<()> {
+    let sort_by = sort_by.unwrap_or("name");
+    let Some((_, compare)) =
+        fields.iter().find(|(name, _)| *name == sort_by.trim_start_matches('-'))
+    else {
+        let names: Vec<_> = fields.iter().map(|(name, _)| *name).collect();
+        return Err(invalid(format!("Sort by one of {}.", names.join(", "))));
     };
-    let is_reversed = by.starts_with('-');
-    items.sort_by(|a, b| if is_reversed { order(b, a) } else { order(a, b) });
+    let is_reversed = sort_by.starts_with('-');
+    items.sort_by(|a, b| if is_reversed { compare(b, a) } else { compare(a, b) });
     Ok(())
 }
 

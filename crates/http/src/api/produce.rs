@@ -1,4 +1,4 @@
-//! Appends records, and answers when all in-sync replicas have them.
+//! Appends records, and responds when all in-sync replicas have them.
 //!
 //! A request is checked as a whole before anything is sent. The records of a partition keep their order, and none
 //! is sent after one has failed. A change of leader stores nothing twice. With an `Idempotency-Key`, neither does
@@ -21,7 +21,7 @@ use serde::de::{self, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
-use super::batches::Layout;
+use super::batches::PartitionAssignment;
 use super::encoding::SchemaChoice;
 use super::topics;
 use crate::call::Call;
@@ -29,10 +29,10 @@ use crate::error::{Result, internal, invalid};
 use crate::exchange::{Input, Json, query};
 use crate::limits::RECORDS_MAX;
 use crate::operation::Operation;
-use crate::reading::record::{Header, Time, decode};
+use crate::reading::record::{Header, Time, from_text_or_base64};
 
 /// The longest `Idempotency-Key`.
-const KEY_BYTES_MAX: usize = 255;
+const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -73,7 +73,7 @@ enum NewHeaders {
 }
 
 #[derive(Default, JsonSchema)]
-struct Fields {
+struct RecordParams {
     key: Option<String>,
     key_base64: Option<String>,
     partition: Option<i32>,
@@ -84,7 +84,8 @@ struct Fields {
 }
 
 #[derive(Clone, Serialize, JsonSchema)]
-pub(crate) struct Stored {
+#[schemars(rename = "Stored")]
+pub(crate) struct RecordMetadata {
     partition: i32,
     offset: i64,
     timestamp: i64,
@@ -93,7 +94,7 @@ pub(crate) struct Stored {
 #[derive(Serialize, JsonSchema)]
 #[serde(untagged)]
 enum Receipt {
-    Stored(Stored),
+    Stored(RecordMetadata),
     Failed { error: String },
 }
 
@@ -113,6 +114,7 @@ fn bounded<'de, D: Deserializer<'de>>(input: D) -> std::result::Result<Vec<Draft
             write!(f, "a list of at most {RECORDS_MAX} records")
         }
 
+        /// Collects the records of a JSON array. Beyond `RECORDS_MAX` it fails, and counts that as a rejected request.
         fn visit_seq<A: SeqAccess<'de>>(
             self,
             mut list: A,
@@ -137,15 +139,15 @@ fn bounded<'de, D: Deserializer<'de>>(input: D) -> std::result::Result<Vec<Draft
 impl Input for Draft {
     /// Builds one record whose value is the request's body. The URL's parameters give its key, partition, timestamp and headers.
     fn read(head: &Parts, body: Bytes) -> Result<Draft> {
-        let mut fields = Fields::default();
+        let mut params = RecordParams::default();
         for (name, value) in query::<Vec<(String, String)>>(head)? {
-            let no_number = |_| invalid(format!("The {name} must be a whole number."));
+            let not_a_number = |_| invalid(format!("The {name} must be a whole number."));
             match name.as_str() {
-                "key" => fields.key = Some(value),
-                "key_base64" => fields.key_base64 = Some(value),
-                "partition" => fields.partition = Some(value.parse().map_err(no_number)?),
-                "timestamp" => fields.timestamp = Some(value.parse().map_err(no_number)?),
-                "header" => fields.header.push(value),
+                "key" => params.key = Some(value),
+                "key_base64" => params.key_base64 = Some(value),
+                "partition" => params.partition = Some(value.parse().map_err(not_a_number)?),
+                "timestamp" => params.timestamp = Some(value.parse().map_err(not_a_number)?),
+                "header" => params.header.push(value),
                 _ => {
                     return Err(invalid(format!(
                         "'{name}' is not one of key, key_base64, partition, timestamp and header."
@@ -155,7 +157,7 @@ impl Input for Draft {
         }
 
         let mut headers = Headers::default();
-        for header in &fields.header {
+        for header in &params.header {
             let (name, value) = header
                 .split_once(':')
                 .ok_or_else(|| invalid("A header has the form NAME:VALUE."))?;
@@ -164,104 +166,110 @@ impl Input for Draft {
 
         Ok(Draft {
             headers,
-            key: decode("key", fields.key, fields.key_base64)?,
+            key: from_text_or_base64("key", params.key, params.key_base64)?,
             value: Some(body.into()),
-            partition: fields.partition,
-            timestamp: fields.timestamp,
+            partition: params.partition,
+            timestamp: params.timestamp,
             ..Draft::default()
         })
     }
 
     fn describe(operation: &mut Operation<'_>) {
-        operation.takes_query(Fields::json_schema);
+        operation.takes_query(RecordParams::json_schema);
         operation.takes_bytes();
     }
 }
 
-pub(crate) async fn one(call: Call, draft: Draft) -> Result<Json<Stored>> {
-    append(&call, vec![draft])
+/// Appends the request's body as one record to the topic in the path.
+pub(crate) async fn produce_record(call: Call, record: Draft) -> Result<Json<RecordMetadata>> {
+    append_records(&call, vec![record])
         .await?
         .pop()
         .ok_or_else(|| internal("the record has no outcome"))?
         .map(Json)
 }
 
-/// Appends the records of a JSON body. Answers 207 if only some were stored, and with the first error if none was.
-pub(crate) async fn many(
+/// Appends the records of a JSON body, after encoding them by their schemas if the request names any. Responds with 207 if only some were stored, and with the first error if none was.
+pub(crate) async fn produce_records(
     call: Call,
-    Json(new): Json<NewRecords>,
+    Json(request): Json<NewRecords>,
 ) -> Result<(StatusCode, Receipts)> {
-    let drafts = match ([new.key_schema, new.value_schema], call.app.registry) {
-        ([None, None], _) => new.records,
-        (choices, Some(registry)) => registry.encode(&call, new.records, choices).await?,
+    let records = match ([request.key_schema, request.value_schema], call.app.registry) {
+        ([None, None], _) => request.records,
+        (schemas, Some(registry)) => registry.encode(&call, request.records, schemas).await?,
         (_, None) => return Err(invalid("This node is built without the feature 'registry'.")),
     };
 
-    let outcomes = append(&call, drafts).await?;
-    let status = match outcomes.iter().find_map(|it| it.as_ref().err()) {
+    let outcomes = append_records(&call, records).await?;
+    let status = match outcomes.iter().find_map(|outcome| outcome.as_ref().err()) {
         None => StatusCode::OK,
-        Some(first) if outcomes.iter().all(Result::is_err) => return Err(first.clone()),
+        Some(first_error) if outcomes.iter().all(Result::is_err) => return Err(first_error.clone()),
         Some(_) => StatusCode::MULTI_STATUS,
     };
-    let receipt = |outcome: Result<_>| {
-        outcome.map_or_else(|it| Receipt::Failed { error: it.message }, Receipt::Stored)
+    let to_receipt = |outcome: Result<_>| {
+        outcome.map_or_else(|error| Receipt::Failed { error: error.message }, Receipt::Stored)
     };
-    Ok((status, Receipts { records: outcomes.into_iter().map(receipt).collect() }))
+    Ok((status, Receipts { records: outcomes.into_iter().map(to_receipt).collect() }))
 }
 
 /// The topic in the path. Creates it if it is missing and `auto.create.topics.enable` is set.
 async fn topic_or_create(call: &Call) -> Result<Arc<TopicImage>> {
     let name = call.name("topic");
-    topics::refuse_internal(name)?;
+    topics::reject_internal_topic(name)?;
     match call.topic() {
         Err(_) if call.gateway().config().auto_create_topics_enable => {}
-        found => return found,
+        result => return result,
     }
-    let new = CreateTopic { name: name.to_owned(), ..Default::default() };
-    Ok(call.agent.create_missing_topic(new).await?)
+    let request = CreateTopic { name: name.to_owned(), ..Default::default() };
+    Ok(call.agent.create_missing_topic(request).await?)
 }
 
 /// The value of the header `Idempotency-Key`, without quotes. Fails if it is empty, too long or repeated.
+#[deprecated = "RN:pub:4920591:given_key:idempotency_key_header"]
 pub fn given_key(call: &Call) -> Result<Option<&[u8]>> {
     let mut keys = call.head.headers.get_all("idempotency-key").iter();
-    let Some(key) = keys.next().map(|it| it.as_bytes().trim_ascii()) else { return Ok(None) };
+    let Some(key) = keys.next().map(|value| value.as_bytes().trim_ascii()) else { return Ok(None) };
     // The standard puts quotes around it, and most clients do not.
-    let key = key.strip_prefix(b"\"").and_then(|it| it.strip_suffix(b"\"")).unwrap_or(key);
-    if !(1..=KEY_BYTES_MAX).contains(&key.len()) || keys.next().is_some() {
-        return Err(invalid(format!("Give one Idempotency-Key of 1 to {KEY_BYTES_MAX} bytes.")));
+    let key = key.strip_prefix(b"\"").and_then(|key| key.strip_suffix(b"\"")).unwrap_or(key);
+    if !(1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&key.len()) || keys.next().is_some() {
+        return Err(invalid(format!(
+            "Give one Idempotency-Key of 1 to {IDEMPOTENCY_KEY_BYTES_MAX} bytes."
+        )));
     }
     Ok(Some(key))
 }
 
-/// The request's idempotency key, if it has one, with a checksum of its records and their partitions.
-fn idempotency_key(call: &Call, drafts: &[Draft]) -> Result<Option<IdempotencyKey>> {
+/// The request's idempotency key, if it has one, bound to a checksum of its records and their partitions.
+fn idempotency_key(call: &Call, records: &[Draft]) -> Result<Option<IdempotencyKey>> {
     let Some(key) = given_key(call)? else { return Ok(None) };
-    let partitions = drafts.iter().flat_map(|it| it.partition.unwrap_or(-1).to_be_bytes());
-    let checksum = records::crc::crc32c(&batch_of(drafts.iter(), 0)?).to_be_bytes();
-    let content = records::crc::crc32c(&partitions.chain(checksum).collect::<Vec<_>>());
-    Ok(Some(call.agent.idempotency_key(key, content)))
+    let partitions = records.iter().flat_map(|record| record.partition.unwrap_or(-1).to_be_bytes());
+    // A fixed default timestamp, so that a retry has the same checksum.
+    let checksum = records::crc::crc32c(&encode_batch(records.iter(), 0)?).to_be_bytes();
+    let content_checksum = records::crc::crc32c(&partitions.chain(checksum).collect::<Vec<_>>());
+    Ok(Some(call.agent.idempotency_key(key, content_checksum)))
 }
 
 /// Encodes records as one uncompressed batch, or as no bytes if there are none. Records without a timestamp get `now`.
-fn batch_of<'a>(drafts: impl Iterator<Item = &'a Draft>, now: i64) -> Result<Bytes> {
+fn encode_batch<'a>(records: impl Iterator<Item = &'a Draft>, now: i64) -> Result<Bytes> {
     let mut builder = BatchBuilder::new(Codec::None);
-    for draft in drafts {
-        let time = Timestamp(draft.timestamp.unwrap_or(now));
-        let headers = Vec::from_iter(draft.headers.iter());
-        builder.push(time, draft.key.as_deref(), draft.value.as_deref(), &headers);
+    for record in records {
+        let timestamp = Timestamp(record.timestamp.unwrap_or(now));
+        let headers = Vec::from_iter(record.headers.iter());
+        builder.push(timestamp, record.key.as_deref(), record.value.as_deref(), &headers);
     }
     if builder.is_empty() { Ok(Bytes::new()) } else { builder.build().map_err(invalid) }
 }
 
 /// Gives the request's W3C trace context to the records that have none of their own.
-fn add_trace_context(call: &Call, drafts: &mut [Draft]) -> Result<()> {
-    let request = &call.head.headers;
-    let Some(parent) = request.get(messages::TRACE_PARENT) else { return Ok(()) };
-    let state =
-        Vec::from_iter(request.get_all(messages::TRACE_STATE).iter().map(|it| it.as_bytes()))
-            .join(&b',');
+fn add_trace_context(call: &Call, records: &mut [Draft]) -> Result<()> {
+    let request_headers = &call.head.headers;
+    let Some(parent) = request_headers.get(messages::TRACE_PARENT) else { return Ok(()) };
+    let state = Vec::from_iter(
+        request_headers.get_all(messages::TRACE_STATE).iter().map(|value| value.as_bytes()),
+    )
+    .join(&b',');
 
-    for Draft { headers, .. } in drafts {
+    for Draft { headers, .. } in records {
         if headers.iter().all(|(name, _)| name != messages::TRACE_PARENT) {
             headers.push(messages::TRACE_PARENT, Some(parent.as_bytes())).map_err(invalid)?;
             if !state.is_empty() {
@@ -272,67 +280,78 @@ fn add_trace_context(call: &Call, drafts: &mut [Draft]) -> Result<()> {
     Ok(())
 }
 
-/// Appends records to the topic in the path, and returns the outcome of each in the order of the request.
-async fn append(call: &Call, mut drafts: Vec<Draft>) -> Result<Vec<Result<Stored>>> {
+/// Appends records to the topic in the path, and returns the outcome of each in the order of the request. With an `Idempotency-Key`, a retry stores nothing twice.
+async fn append_records(
+    call: &Call,
+    mut records: Vec<Draft>,
+) -> Result<Vec<Result<RecordMetadata>>> {
     // A retry has another span, so the trace context is no part of the key.
-    let key = idempotency_key(call, &drafts)?;
-    add_trace_context(call, &mut drafts)?;
+    let key = idempotency_key(call, &records)?;
+    add_trace_context(call, &mut records)?;
     let topic = topic_or_create(call).await?;
     let config = call.gateway().wait_for_config(topic.id).await?;
-    let remembered_ms = config.log.producer_id_expiration_ms;
-    let mut layout = Layout::find(&call.agent, &topic, &drafts, key, remembered_ms).await?;
-    let outcomes = store(call, (&topic, &config), &drafts, &layout).await?;
+    let dedup_window_ms = config.log.producer_id_expiration_ms;
+    let mut assignment =
+        PartitionAssignment::resolve(&call.agent, &topic, &records, key, dedup_window_ms).await?;
+    let outcomes = append_batches(call, (&topic, &config), &records, &assignment).await?;
 
-    // An earlier attempt may have had other batches, because the size limit was another.
-    let is_refused = |outcome: &Result<Stored>| {
+    // An earlier attempt with this key may have formed other batches under another size limit, which makes these fail. Then its batches are repeated.
+    let is_rejected = |outcome: &Result<RecordMetadata>| {
         outcome.as_ref().is_err_and(|error| error.code.status().is_client_error())
     };
-    if outcomes.iter().any(is_refused) && layout.recall(&call.agent, &topic).await? {
-        return store(call, (&topic, &config), &drafts, &layout).await;
+    if outcomes.iter().any(is_rejected) {
+        let was_attempted = assignment.load_stored_batches(&call.agent, &topic).await?;
+        if was_attempted {
+            return append_batches(call, (&topic, &config), &records, &assignment).await;
+        }
     }
     Ok(outcomes)
 }
 
-/// Appends the batches of a layout, and returns the outcome of each record in the order of the request.
-async fn store(
+/// Encodes the records into batches for the partitions of `assignment`, appends those, and returns the offset and timestamp or the error of each record, in the order of the request.
+async fn append_batches(
     call: &Call,
     (topic, config): (&TopicImage, &TopicConfig),
-    drafts: &[Draft],
-    layout: &Layout,
-) -> Result<Vec<Result<Stored>>> {
+    records: &[Draft],
+    assignment: &PartitionAssignment,
+) -> Result<Vec<Result<RecordMetadata>>> {
     let bytes_max = config.log.max_message_bytes.min(config.log.segment_bytes) as usize;
     let is_append_time = config.log.timestamp_type == TimestampType::LogAppendTime;
     let now = call.gateway().env().clock.latest_ms();
     let mut by_partition = Vec::new();
     let mut encoded = Vec::new();
-    for (&partition, records) in &layout.partitions {
-        let batches = records.batches(drafts, bytes_max);
-        let encode = |batch: &&[usize]| batch_of(batch.iter().map(|index| &drafts[*index]), now);
+    for (&partition, partition_records) in &assignment.partitions {
+        let batches = partition_records.split_into_batches(records, bytes_max);
+        let encode =
+            |batch: &&[usize]| encode_batch(batch.iter().map(|index| &records[*index]), now);
         encoded.push((partition, batches.iter().map(encode).collect::<Result<_>>()?));
         by_partition.push((partition, batches));
     }
 
-    let done = call.agent.append(topic, encoded, layout.key.as_ref()).await?;
+    let results = call.agent.append(topic, encoded, assignment.key.as_ref()).await?;
     let mut outcomes = Vec::new();
-    for ((partition, batches), done) in by_partition.into_iter().zip(done) {
-        for (batch, done) in batches.into_iter().zip(done) {
+    for ((partition, batches), batch_results) in by_partition.into_iter().zip(results) {
+        for (batch, batch_result) in batches.into_iter().zip(batch_results) {
             // The time of a repeated batch is that of its first record.
-            let has_one_time = is_append_time
-                || batch.first().is_some_and(|index| drafts[*index].timestamp.is_none());
-            for (delta, &index) in (0..).zip(batch) {
-                let given_time = if is_append_time { None } else { drafts[index].timestamp };
-                let stored = done.as_ref().map_err(|it| it.clone().into()).map(|done| Stored {
-                    partition,
-                    offset: done.offset + delta,
-                    timestamp: given_time
-                        .or(done.timestamp.filter(|_| has_one_time))
-                        .unwrap_or(now),
-                });
-                outcomes.push((index, stored));
+            let has_broker_time = is_append_time
+                || batch.first().is_some_and(|index| records[*index].timestamp.is_none());
+            for (offset_delta, &index) in (0..).zip(batch) {
+                let client_time = if is_append_time { None } else { records[index].timestamp };
+                let outcome =
+                    batch_result.as_ref().map_err(|error| error.clone().into()).map(|appended| {
+                        RecordMetadata {
+                            partition,
+                            offset: appended.offset + offset_delta,
+                            timestamp: client_time
+                                .or(appended.timestamp.filter(|_| has_broker_time))
+                                .unwrap_or(now),
+                        }
+                    });
+                outcomes.push((index, outcome));
             }
         }
     }
 
-    outcomes.sort_by_key(|it| it.0);
-    Ok(outcomes.into_iter().map(|it| it.1).collect())
+    outcomes.sort_by_key(|(index, _)| *index);
+    Ok(outcomes.into_iter().map(|(_, outcome)| outcome).collect())
 }

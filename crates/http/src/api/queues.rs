@@ -9,7 +9,7 @@ use records::Offset;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::letters;
+use super::dead_letters;
 use crate::call::Call;
 use crate::error::{Result, invalid};
 use crate::exchange::Json;
@@ -39,41 +39,50 @@ struct Queue {
     estimated: bool,
 }
 
-/// Counts the records of a share group in each partition by state: ready, held, retrying, delayed and dead.
-pub(crate) async fn list(call: Call, (): ()) -> Result<Json<Queues>> {
+/// Counts the records of the share group in the path, for each partition by state: ready, held by a consumer, waiting for a retry, delayed, and dead-lettered. The last needs the permission to read the dead-letter topic.
+pub(crate) async fn list_queues(call: Call, (): ()) -> Result<Json<Queues>> {
     let (group, committed, _) = call.agent.describe_group(call.name("group")).await?;
     if group.kind != GroupKind::Share {
         return Err(invalid("Only share groups and RocketMQ groups have queues."));
     }
 
-    let known = committed.iter().filter_map(|(place, (start, lag))| {
-        Some(((place.topic.clone(), place.partition), (Offset((*start)?), (*lag)?)))
+    let starts_and_lags = committed.iter().filter_map(|(topic_partition, (start, lag))| {
+        Some((
+            (topic_partition.topic.clone(), topic_partition.partition),
+            (Offset((*start)?), (*lag)?),
+        ))
     });
-    let counts = call.agent.count_queues(&group.id, known.collect()).await?;
+    let counts = call.agent.count_queues(&group.id, starts_and_lags.collect()).await?;
 
     let settings = call.gateway().group_settings(&group.id);
-    let name = settings.queue.dead_letter_topic.as_deref().map(str::to_owned);
-    let name = name.unwrap_or_else(|| call.gateway().config().dead_letter_topic_of(&group.id));
-    let may_read = call.may(Action::Read, Resource::topic(&name));
-    let topic = if may_read { call.topic_named(&name).ok() } else { None };
-    let (dead, has_all) = match &topic {
-        Some(topic) => Box::pin(letters::count_by_source(&call, topic, &group.id)).await?,
+    let dead_letter_topic = settings.queue.dead_letter_topic.as_deref().map(str::to_owned);
+    let dead_letter_topic = dead_letter_topic
+        .unwrap_or_else(|| call.gateway().config().dead_letter_topic_of(&group.id));
+    let may_read = call.may(Action::Read, Resource::topic(&dead_letter_topic));
+    let topic_image = if may_read { call.find_topic(&dead_letter_topic).ok() } else { None };
+    let (dead_counts, has_counted_all) = match &topic_image {
+        Some(topic_image) => {
+            Box::pin(dead_letters::count_by_source(&call, topic_image, &group.id)).await?
+        }
         None => (Default::default(), true),
     };
 
-    let items = committed.into_keys().map(|place| {
-        let census = counts.get(&(place.topic.clone(), place.partition));
-        let count = |read: fn(&Census) -> i64| census.map(read);
+    let items = committed.into_keys().map(|topic_partition| {
+        let queue_stats = counts.get(&(topic_partition.topic.clone(), topic_partition.partition));
+        let count = |read: fn(&Census) -> i64| queue_stats.map(read);
         Queue {
-            ready: count(|it| it.ready),
-            held: count(|it| it.held),
-            retrying: count(|it| it.retrying),
-            delayed: count(|it| it.delayed),
-            dead: may_read.then(|| dead.get(&place).copied().unwrap_or(0)),
-            estimated: !has_all || census.is_some_and(|it| it.is_estimate),
-            topic: place.topic,
-            partition: place.partition,
+            ready: count(|stats| stats.ready),
+            held: count(|stats| stats.held),
+            retrying: count(|stats| stats.retrying),
+            delayed: count(|stats| stats.delayed),
+            dead: may_read.then(|| dead_counts.get(&topic_partition).copied().unwrap_or(0)),
+            estimated: !has_counted_all || queue_stats.is_some_and(|stats| stats.is_estimate),
+            topic: topic_partition.topic,
+            partition: topic_partition.partition,
         }
     });
-    Ok(Json(Queues { items: items.collect(), dead_letter_topic: topic.map(|_| name) }))
+    Ok(Json(Queues {
+        items: items.collect(),
+        dead_letter_topic: topic_image.map(|_| dead_letter_topic),
+    }))
 }

@@ -59,31 +59,36 @@ struct OffsetChange {
     lag_after: i64,
 }
 
-/// Works out a group's new offsets, and commits them unless the request is a dry run. The group must have no members for that.
-pub(crate) async fn reset(call: Call, Json(reset): Json<Reset>) -> Result<Json<OffsetChanges>> {
+/// Works out new offsets for the group in the path, and commits them unless the request is a dry run. The group must have no members for that. Returns each offset and lag before and after.
+pub(crate) async fn reset_offsets(
+    call: Call,
+    Json(request): Json<Reset>,
+) -> Result<Json<OffsetChanges>> {
     let name = call.name("group");
     let (kind, members, mut committed) = match call.agent.describe_group(name).await {
         Ok((group, committed, _)) => (group.kind, group.members_with_positions(), committed),
-        Err(error) if error.is(Kind::NotFound) && reset.topic.is_some() => {
+        // With a topic, the reset creates a missing group.
+        Err(error) if error.is(Kind::NotFound) && request.topic.is_some() => {
             (GroupKind::Classic, 0, CommittedOffsets::new())
         }
         Err(error) => return Err(error.into()),
     };
 
-    super::groups::count_lags(&call, &mut committed).await;
+    super::groups::fill_missing_lags(&call, &mut committed).await;
     let mut changes = Vec::new();
-    for (topic, partitions) in reset.select(&call, &committed)? {
-        changes.extend(reset.plan(&call, topic, &partitions, &committed).await?);
+    for (topic, partitions) in request.select_partitions(&call, &committed)? {
+        changes.extend(request.plan_changes(&call, topic, &partitions, &committed).await?);
     }
 
-    let cursors =
+    // The planned lag counts offsets. The leaders' count of messages replaces it where they respond.
+    let positions =
         changes.iter().map(|change| (change.topic.to_string(), change.partition, change.after));
-    let lags = insight::lags::count(&call.agent, cursors.collect()).await;
+    let lags = insight::lags::count(&call.agent, positions.collect()).await;
     for (change, lag) in changes.iter_mut().zip(lags) {
         change.lag_after = lag.unwrap_or(change.lag_after);
     }
 
-    if !reset.dry_run {
+    if !request.dry_run {
         if members > 0 {
             return Err(Code::Conflict.says(
                 "The group has members, which would overwrite the offsets. Stop them first.",
@@ -91,16 +96,18 @@ pub(crate) async fn reset(call: Call, Json(reset): Json<Reset>) -> Result<Json<O
         }
         let offsets: Vec<_> = changes
             .iter()
-            .map(|it| (TopicPartition::new(it.topic.clone(), it.partition), Offset(it.after)))
+            .map(|change| {
+                (TopicPartition::new(change.topic.clone(), change.partition), Offset(change.after))
+            })
             .collect();
         call.agent.reset_group(name, kind, &offsets).await?;
     }
-    Ok(Json(OffsetChanges { dry_run: reset.dry_run, members, changes }))
+    Ok(Json(OffsetChanges { dry_run: request.dry_run, members, changes }))
 }
 
 impl Reset {
-    /// The partitions to move. The caller must be allowed to read their topics.
-    fn select<'a>(
+    /// The partitions whose offsets to reset, by topic: those that the request names, or else all in which the group has committed. The caller must be allowed to read their topics.
+    fn select_partitions<'a>(
         &'a self,
         call: &Call,
         committed: &'a CommittedOffsets,
@@ -108,13 +115,19 @@ impl Reset {
         let mut selected = BTreeMap::<_, Vec<_>>::new();
         if let Some(topic) = self.topic.as_deref() {
             call.require(Action::Read, Resource::topic(topic))?;
-            selected.insert(topic, cursor::partitions(&*call.topic_named(topic)?, self.partition)?);
+            selected.insert(
+                topic,
+                cursor::partition_indexes(&*call.find_topic(topic)?, self.partition)?,
+            );
         } else if self.partition.is_some() {
             return Err(invalid("A partition needs its topic."));
         } else {
-            for place in committed.keys() {
-                call.require(Action::Read, Resource::topic(&place.topic))?;
-                selected.entry(&*place.topic).or_default().push(place.partition);
+            for topic_partition in committed.keys() {
+                call.require(Action::Read, Resource::topic(&topic_partition.topic))?;
+                selected
+                    .entry(&*topic_partition.topic)
+                    .or_default()
+                    .push(topic_partition.partition);
             }
         }
         if selected.is_empty() {
@@ -124,8 +137,8 @@ impl Reset {
         }
     }
 
-    /// Works out the new offset in each of these partitions, within the bounds of its log. A shift skips partitions without an offset.
-    async fn plan(
+    /// Works out the new offset in each of these partitions, within the bounds of its log. A shift skips partitions without a committed offset.
+    async fn plan_changes(
         &self,
         call: &Call,
         topic: &str,
@@ -139,36 +152,41 @@ impl Reset {
             None => Err(invalid("An offset, a time and a shift need a value.")),
         };
 
-        let topic = call.topic_named(topic)?;
-        let look_up = |at| call.agent.offsets(&topic, partitions, at, Isolation::ReadUncommitted);
-        let timed =
-            if self.to == ResetTarget::Time { look_up(value()?).await? } else { Offsets::new() };
-        let starts = look_up(START).await?;
-        let ends = look_up(END).await?;
+        let topic = call.find_topic(topic)?;
+        let list_offsets = |timestamp| {
+            call.agent.offsets(&topic, partitions, timestamp, Isolation::ReadUncommitted)
+        };
+        let offsets_at_time = if self.to == ResetTarget::Time {
+            list_offsets(value()?).await?
+        } else {
+            Offsets::new()
+        };
+        let starts = list_offsets(START).await?;
+        let ends = list_offsets(END).await?;
 
         let mut changes = Vec::new();
         for ((partition, start), end) in starts.into_iter().zip(ends.into_values()) {
-            let place = TopicPartition::new(topic.name.clone(), partition);
-            let (before, lag) = committed.get(&place).copied().unwrap_or_default();
-            let wanted = match (self.to, before) {
+            let topic_partition = TopicPartition::new(topic.name.clone(), partition);
+            let (before, lag) = committed.get(&topic_partition).copied().unwrap_or_default();
+            let target = match (self.to, before) {
                 (ResetTarget::Start, _) => start,
                 (ResetTarget::End, _) => end,
                 (ResetTarget::Offset, _) => value()?,
-                (ResetTarget::Time, _) => timed.get(&partition).copied().unwrap_or(end),
+                (ResetTarget::Time, _) => offsets_at_time.get(&partition).copied().unwrap_or(end),
                 (ResetTarget::Shift, Some(before)) => before.saturating_add(value()?),
                 (ResetTarget::Shift, None) => continue,
             };
 
-            let after = wanted.max(start).min(end);
-            let extent = Extent { start, end, ..Extent::default() };
-            let lag_before = lag.or(before.map(|it| extent.lag(it)));
+            let after = target.max(start).min(end);
+            let offset_range = Extent { start, end, ..Extent::default() };
+            let lag_before = lag.or(before.map(|offset| offset_range.lag(offset)));
             changes.push(OffsetChange {
-                topic: place.topic,
+                topic: topic_partition.topic,
                 partition,
                 before,
                 after,
                 lag_before,
-                lag_after: extent.lag(after),
+                lag_after: offset_range.lag(after),
             });
         }
         Ok(changes)

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use axum::response::Response;
 use broker::access::QuotaKind;
+use client::Isolation;
 use env::clock::Deadline;
 use gateway::END;
 use gateway::finding::Term;
@@ -16,19 +17,19 @@ use super::page;
 use crate::call::Call;
 use crate::error::{Result, invalid, no_such};
 use crate::exchange::{Json, Query};
-use crate::reading::cursor::{self, Origin};
-use crate::reading::fetch::Source;
-use crate::reading::filter::Selector;
+use crate::reading::cursor::{self, StartPosition};
+use crate::reading::fetch::{Direction, TopicReader};
+use crate::reading::filter::DecodingFilter;
 use crate::reading::filter::tree::Filter;
-use crate::reading::record::{Record, decode};
-use crate::reading::search::{Scanned, Search, Stopped};
+use crate::reading::record::{Record, from_text_or_base64};
+use crate::reading::search::{ScanStats, Search, StopReason};
 use crate::response::{BINARY, set, typed};
 
 const BUDGET_MS_MAX: u64 = 10_000;
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Wanted {
+pub(crate) struct SearchParams {
     /// `newest` (the default) reads backwards. `start`, an offset, a date and `@MILLISECONDS` read forwards.
     from: Option<String>,
     /// Continues an earlier request with the same parameters.
@@ -57,48 +58,62 @@ pub(crate) struct Wanted {
     budget_bytes: Option<usize>,
 }
 
+impl SearchParams {
+    fn isolation(&self) -> Isolation {
+        if self.uncommitted { Isolation::ReadUncommitted } else { Isolation::ReadCommitted }
+    }
+}
+
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct Found {
+#[schemars(rename = "Found")]
+pub(crate) struct SearchResponse {
     records: Vec<Record>,
-    scanned: Scanned,
+    scanned: ScanStats,
     /// The number of offsets that are not scanned yet.
     remaining: i64,
-    stopped: Stopped,
+    stopped: StopReason,
     /// Continues the search. Null when the search has reached the end.
     cursor: Option<String>,
 }
 
-pub(crate) async fn many(call: Call, Query(wanted): Query<Wanted>) -> Result<Json<Found>> {
-    search(&call, wanted).await.map(Json)
+pub(crate) async fn search_records(
+    call: Call,
+    Query(params): Query<SearchParams>,
+) -> Result<Json<SearchResponse>> {
+    search_page(&call, params).await.map(Json)
 }
 
 /// Reads the record at the partition and offset in the path.
-pub(crate) async fn one(call: Call, (): ()) -> Result<Json<Record>> {
-    let partition: i32 = call.number("partition")?;
-    let offset: i64 = call.number("offset")?;
-    let wanted = Wanted {
+pub(crate) async fn get_record(call: Call, (): ()) -> Result<Json<Record>> {
+    let partition: i32 = call.integer_path_param("partition")?;
+    let offset: i64 = call.integer_path_param("offset")?;
+    let params = SearchParams {
         from: Some(offset.to_string()),
         partition: Some(partition),
         limit: Some(1),
+        // Even without a budget, a search looks at one record.
         budget_ms: Some(0),
-        ..Wanted::default()
+        ..SearchParams::default()
     };
-    let found = search(&call, wanted).await?.records.pop().filter(|it| it.offset == offset);
-    found.map(Json).ok_or_else(|| no_such("record at offset", offset))
+    // If the offset has no record, the search returns a later one.
+    let record =
+        search_page(&call, params).await?.records.pop().filter(|record| record.offset == offset);
+    record.map(Json).ok_or_else(|| no_such("record at offset", offset))
 }
 
-pub(crate) async fn value(call: Call, (): ()) -> Result<Response> {
-    let Json(record) = one(call, ()).await?;
-    let bytes = decode("value", record.value, record.value_base64)?
+/// Returns the raw value of the record at the partition and offset in the path, as a download.
+pub(crate) async fn download_record_value(call: Call, (): ()) -> Result<Response> {
+    let Json(record) = get_record(call, ()).await?;
+    let bytes = from_text_or_base64("value", record.value, record.value_base64)?
         .ok_or_else(|| no_such("value at offset", record.offset))?;
     let mut response = typed(BINARY, bytes.into());
     set(&mut response, "content-disposition", "attachment");
     Ok(response)
 }
 
-/// Runs one page of a search in the topic in the path, within its budget of time and bytes, and charges the fetch quota.
-async fn search(call: &Call, wanted: Wanted) -> Result<Found> {
-    let budget_ms = wanted.budget_ms.unwrap_or(1000);
+/// Runs one page of a search in the topic in the path, within its budget of time and bytes, and charges the fetch quota. A search by key or id uses the topic's key index, if it has one.
+async fn search_page(call: &Call, params: SearchParams) -> Result<SearchResponse> {
+    let budget_ms = params.budget_ms.unwrap_or(1000);
     if budget_ms > BUDGET_MS_MAX {
         return Err(invalid(format!(
             "budget_ms may be {BUDGET_MS_MAX} at most. Go on with the cursor instead."
@@ -106,86 +121,97 @@ async fn search(call: &Call, wanted: Wanted) -> Result<Found> {
     }
 
     let filter =
-        Filter::new(wanted.key.clone(), wanted.contains.as_deref(), wanted.filter.as_deref())?
-            .and_message_key(wanted.message_key.clone());
-    let source = Source::of(call, wanted.uncommitted)?;
-    let origin = Origin::parse("from", wanted.from.as_deref())?;
-    let id = wanted.id.clone().map(|id| Filter::Id(source.topic.name.clone(), id));
+        Filter::new(params.key.clone(), params.contains.as_deref(), params.filter.as_deref())?
+            .and_message_key(params.message_key.clone());
+    let reader = TopicReader::of(call, params.isolation())?;
+    let start_position = StartPosition::parse("from", params.from.as_deref())?;
+    let id = params.id.clone().map(|id| Filter::Id(reader.topic.name.clone(), id));
     let filter = Filter::All(id.into_iter().chain([filter]).collect());
-    let filter = Arc::new(Selector { filter, decoder: call.decoder() });
-    let key = || wanted.key.clone().or(wanted.message_key.clone()).map(|key| Term::Key(key.into()));
-    let term = wanted.id.clone().map(Term::Id).or_else(key);
-    let indexed = if term.is_some() && source.has_key_index() { term } else { None };
+    let filter = Arc::new(DecodingFilter { filter, decoder: call.decoder() });
+    let key = || params.key.clone().or(params.message_key.clone()).map(|key| Term::Key(key.into()));
+    let term = params.id.clone().map(Term::Id).or_else(key);
+    let index_term = if term.is_some() && reader.has_key_index() { term } else { None };
 
-    let limit = page::limit(wanted.limit, 50)?;
-    let is_backward = origin == Origin::Lookup(END);
-    let ranges = ranges(&source, &wanted, origin).await?;
+    let limit = page::limit(params.limit, 50)?;
+    let direction = if start_position == StartPosition::Timestamp(END) {
+        Direction::Backward
+    } else {
+        Direction::Forward
+    };
+    let ranges = search_ranges(&reader, &params, start_position).await?;
 
-    let slot = call.app.searches.take(call.user(), 1).await;
+    let permit = call.app.search_permits.take(call.user(), 1).await;
     let clock = &call.gateway().env().clock;
 
     // A response counts against the memory for deliveries only once it exists. So no search begins while that memory is full.
     call.gateway().budget().deliveries().until_room().await;
-    let began = clock.monotonic();
-    let until = Deadline::after(Duration::from_millis(budget_ms));
+    let started_at = clock.monotonic();
+    let deadline = Deadline::after(Duration::from_millis(budget_ms));
     let search = Search {
-        source,
+        source: reader,
         filter,
-        indexed,
-        is_backward,
+        indexed: index_term,
+        direction,
         limit,
-        until,
-        bytes_max: wanted.budget_bytes.unwrap_or(usize::MAX),
+        until: deadline,
+        bytes_max: params.budget_bytes.unwrap_or(usize::MAX),
     };
 
     let mut outcome = search.run(&call.app, ranges).await?;
-    drop(slot);
-    outcome.scanned.ms = (clock.monotonic() - began).as_millis().try_into().unwrap_or(u64::MAX);
+    drop(permit);
+    outcome.scanned.ms =
+        (clock.monotonic() - started_at).as_millis().try_into().unwrap_or(u64::MAX);
 
-    // The gateway has charged for what the index has found.
-    let unpaid = if search.indexed.is_some() { 0 } else { outcome.scanned.bytes };
-    call.agent.pay(QuotaKind::Fetch, unpaid).await;
+    // The gateway has already charged for what the index has found.
+    let uncharged_bytes = if search.indexed.is_some() { 0 } else { outcome.scanned.bytes };
+    call.agent.pay(QuotaKind::Fetch, uncharged_bytes).await;
 
     let topic_id = search.source.topic.id;
-    let edges = outcome
-        .rest
-        .iter()
-        .map(|(partition, rest)| (*partition, if is_backward { rest.end } else { rest.start }));
-    Ok(Found {
-        cursor: cursor::format(edges).map(|edges| cursor::with_topic_id(topic_id, &edges)),
-        remaining: outcome.rest.iter().map(|(_, rest)| rest.end - rest.start).sum(),
+    let next_offsets = outcome.rest.iter().map(|(partition, unread)| match direction {
+        Direction::Forward => (*partition, unread.start),
+        Direction::Backward => (*partition, unread.end),
+    });
+    Ok(SearchResponse {
+        cursor: cursor::format_positions(next_offsets)
+            .map(|next_offsets| cursor::with_topic_id(topic_id, &next_offsets)),
+        remaining: outcome.rest.iter().map(|(_, unread)| unread.end - unread.start).sum(),
         records: outcome.records,
         scanned: outcome.scanned,
         stopped: outcome.stopped,
     })
 }
 
-/// The offsets to search in each partition that has some.
-async fn ranges(
-    source: &Source,
-    wanted: &Wanted,
-    origin: Origin,
+/// The offset range to search in each partition, without the empty ones. It begins at the request's cursor, or else at `start_position`. A search from the end goes backwards, so there that offset is the end of the range.
+async fn search_ranges(
+    reader: &TopicReader,
+    params: &SearchParams,
+    start_position: StartPosition,
 ) -> Result<Vec<(i32, Range<i64>)>> {
-    let edges = match &wanted.cursor {
-        Some(text) => cursor::parse(cursor::positions_in(source.topic.id, text)?)?,
+    let from_offsets = match &params.cursor {
+        Some(text) => cursor::parse_positions(cursor::positions_for_topic(reader.topic.id, text)?)?,
         None => {
-            source.locate(&cursor::partitions(&source.topic, wanted.partition)?, origin).await?
+            reader
+                .locate(
+                    &cursor::partition_indexes(&reader.topic, params.partition)?,
+                    start_position,
+                )
+                .await?
         }
     };
 
-    let (starts, ends) = source.bounds(&edges.keys().copied().collect::<Vec<_>>()).await?;
-    let ranges = edges.into_iter().zip(starts.into_values().zip(ends.into_values())).map(
-        |((partition, edge), (start, end))| {
+    let (starts, ends) = reader.bounds(&from_offsets.keys().copied().collect::<Vec<_>>()).await?;
+    let ranges = from_offsets.into_iter().zip(starts.into_values().zip(ends.into_values())).map(
+        |((partition, from_offset), (start, end))| {
             (
                 partition,
-                if origin == Origin::Lookup(END) {
-                    start..end.min(edge)
+                if start_position == StartPosition::Timestamp(END) {
+                    start..end.min(from_offset)
                 } else {
-                    start.max(edge)..end
+                    start.max(from_offset)..end
                 },
             )
         },
     );
-    let ranges: Vec<_> = ranges.filter(|it| !it.1.is_empty()).collect();
-    cursor::check_count(ranges.len()).map(|()| ranges)
+    let ranges: Vec<_> = ranges.filter(|(_, range)| !range.is_empty()).collect();
+    cursor::check_partition_count(ranges.len()).map(|()| ranges)
 }

@@ -1,16 +1,16 @@
-//! The console's login. Its cookie holds a random token, which scripts cannot read.
+//! The console's sign-in. Its cookie holds a random token, which scripts cannot read.
 
 use axum::response::Response;
 use broker::security::random_text;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::auth::{self, Secret};
 use crate::call::Call;
 use crate::error::Result;
 use crate::exchange::{Json, Output};
-use crate::login::{self, Secret};
 use crate::operation::Operation;
-use crate::origin;
+use crate::origin::{self, Authentication};
 use crate::response::{header, set};
 
 #[derive(Serialize, JsonSchema)]
@@ -42,49 +42,58 @@ impl<O: Output> Output for WithCookie<O> {
 
 /// Builds the `Set-Cookie` value for a session token. An empty token removes the cookie. Without a path, it applies to the API below any
 /// prefix.
-fn cookie(call: &Call, token: &str) -> String {
+fn set_cookie_value(call: &Call, token: &str) -> String {
+    // An `https` origin shows that the browser uses TLS, even if a proxy has terminated it.
     let is_tls = call.peer.is_tls
-        || header(&call.head.headers, "origin").is_some_and(|it| it.starts_with("https:"));
+        || header(&call.head.headers, "origin").is_some_and(|origin| origin.starts_with("https:"));
     let secure = if is_tls { "; Secure" } else { "" };
     let expiry = if token.is_empty() { "; Max-Age=0" } else { "" };
-    format!("{}={token}; HttpOnly; SameSite=Strict{secure}{expiry}", login::cookie_name(call.peer))
+    format!("{}={token}; HttpOnly; SameSite=Strict{secure}{expiry}", auth::cookie_name(call.peer))
 }
 
 /// Tells whether the broker requires authentication, and as which user the request is authenticated.
-pub(crate) async fn show(call: Call, (): ()) -> Result<Json<Session>> {
-    let is_open = call.gateway().guard().is_open();
-    origin::check(&call.head.headers, &call.app.config.allowed_origins, is_open)?;
-    let caller = if is_open {
-        None
+pub(crate) async fn describe_session(call: Call, (): ()) -> Result<Json<Session>> {
+    let authentication = Authentication::of(call.gateway().guard());
+    origin::check_origin(&call.head.headers, &call.app.config.allowed_origins, authentication)?;
+    let login_required = authentication == Authentication::Required;
+    let caller = if login_required {
+        call.app
+            .auth_cache
+            .authenticate(call.app.gateway.guard(), &call.head.headers, call.peer)
+            .await
+            .ok()
     } else {
-        call.app.logins.identify(call.app.gateway.guard(), &call.head.headers, call.peer).await.ok()
+        None
     };
-    Ok(Json(Session { login_required: !is_open, user: caller.map(|it| it.name().to_owned()) }))
+    Ok(Json(Session { login_required, user: caller.map(|caller| caller.name().to_owned()) }))
 }
 
-/// Checks a user's password, and starts a session with a cookie.
+/// Checks a user's password, and starts a session with a cookie. A broker without authentication only removes any old cookie.
 pub(crate) async fn log_in(
     call: Call,
-    Json(given): Json<Credentials>,
+    Json(credentials): Json<Credentials>,
 ) -> Result<WithCookie<Json<Session>>> {
-    let guard = call.gateway().guard();
-    if guard.is_open() {
+    let authenticator = call.gateway().guard();
+    let is_authentication_off = authenticator.is_open();
+    if is_authentication_off {
         return Ok(WithCookie(
             Json(Session { login_required: false, user: None }),
-            cookie(&call, ""),
+            set_cookie_value(&call, ""),
         ));
     }
 
-    let caller = guard.log_in(&given.user, &given.password, call.peer.entrance).await?;
+    let caller = authenticator
+        .log_in(&credentials.user, &credentials.password, call.peer.connection)
+        .await?;
     let token = random_text(call.gateway().env());
-    call.app.logins.remember(Secret::Cookie(&token), call.peer, &caller);
+    call.app.auth_cache.remember(Secret::Cookie(&token), call.peer, &caller);
     let session = Session { login_required: true, user: Some(caller.name().to_owned()) };
-    Ok(WithCookie(Json(session), cookie(&call, &token)))
+    Ok(WithCookie(Json(session), set_cookie_value(&call, &token)))
 }
 
 pub(crate) async fn log_out(call: Call, (): ()) -> Result<WithCookie<()>> {
-    if let Some(secret) = login::cookie(&call.head.headers, call.peer) {
-        call.app.logins.forget(secret, call.peer);
+    if let Some(secret) = auth::session_cookie(&call.head.headers, call.peer) {
+        call.app.auth_cache.forget(secret, call.peer);
     }
-    Ok(WithCookie((), cookie(&call, "")))
+    Ok(WithCookie((), set_cookie_value(&call, "")))
 }

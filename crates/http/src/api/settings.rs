@@ -62,75 +62,83 @@ struct SettingChange {
 }
 
 /// The topic, group or node in the path, whose settings the request is about.
-fn owner(call: &Call) -> Result<SettingsOf<'_>> {
-    Ok(match call.names.first().map(|(part, name)| (part.as_str(), name.as_str())) {
-        Some(("topic", name)) => call.topic().map(|_| SettingsOf::Topic(name))?,
-        Some(("group", name)) => SettingsOf::Group(name),
-        _ => SettingsOf::Node(NodeId(call.number("node")?)),
-    })
+fn settings_owner(call: &Call) -> Result<SettingsOf<'_>> {
+    Ok(
+        match call.path_params.first().map(|(parameter, name)| (parameter.as_str(), name.as_str()))
+        {
+            // The topic has to exist.
+            Some(("topic", name)) => call.topic().map(|_| SettingsOf::Topic(name))?,
+            Some(("group", name)) => SettingsOf::Group(name),
+            _ => SettingsOf::Node(NodeId(call.integer_path_param("node")?)),
+        },
+    )
 }
 
-/// Lists the settings of a topic, a group or a node, each with the value that applies if its own is removed.
-async fn settings(call: &Call, owner: SettingsOf<'_>) -> Result<Vec<Setting>> {
+/// Lists the settings of a topic, a group or a node, each with the value that applies if its override is removed.
+async fn settings_of(call: &Call, owner: SettingsOf<'_>) -> Result<Vec<Setting>> {
     let config = call.gateway().config();
-    let none = BTreeMap::new();
-    let (own, inherited) = match owner {
-        SettingsOf::Topic(name) => (call.agent.topic_settings(name)?, config.describe_topic(&none)),
-        SettingsOf::Group(name) => (call.agent.group_settings(name)?, config.describe_group(&none)),
+    let no_overrides = BTreeMap::new();
+    let (effective, inherited) = match owner {
+        SettingsOf::Topic(name) => {
+            (call.agent.topic_settings(name)?, config.describe_topic(&no_overrides))
+        }
+        SettingsOf::Group(name) => {
+            (call.agent.group_settings(name)?, config.describe_group(&no_overrides))
+        }
         SettingsOf::Node(node) => return node_settings(call, node).await,
     };
-    let setting = |(own, inherited): (DescribedConfig, DescribedConfig)| Setting {
-        name: own.name.to_owned(),
-        default: match (own.is_default, own.name) {
-            (true, _) => own.value.clone(),
+    let to_setting = |(effective, inherited): (DescribedConfig, DescribedConfig)| Setting {
+        name: effective.name.to_owned(),
+        default: match (effective.is_default, effective.name) {
+            (true, _) => effective.value.clone(),
             // This default depends on the number of replicas.
             (_, "min.insync.replicas") if inherited.is_default => call
                 .topic()
                 .ok()
-                .map(|it| broker::config::default_min_in_sync(it.factor(0)).to_string()),
+                .map(|topic| broker::config::default_min_in_sync(topic.factor(0)).to_string()),
             _ => inherited.value,
         },
-        value: own.value,
-        source: source(own.source.kafka_number()),
+        value: effective.value,
+        source: setting_source(effective.source.kafka_number()),
         read_only: false,
-        secret: own.sensitive,
-        doc: own.documentation,
+        secret: effective.sensitive,
+        doc: effective.documentation,
     };
-    Ok(own.into_iter().zip(inherited).map(setting).collect())
+    Ok(effective.into_iter().zip(inherited).map(to_setting).collect())
 }
 
-/// Lists the settings of a node, each with the value that applies if its dynamic one is removed.
+/// Lists the settings of a node, each with the value that applies if its dynamic one is removed. That is the first fitting synonym, because DescribeConfigs lists them in the order of precedence.
 async fn node_settings(call: &Call, node: NodeId) -> Result<Vec<Setting>> {
     let result = call.agent.node_settings(node).await?;
-    let settings = result.configs.into_iter().map(|it| {
-        // What cannot be changed here is compared with Walser's default.
-        let applies = |source| {
-            if it.read_only {
+    let settings = result.configs.into_iter().map(|config| {
+        // A read-only setting is compared with Walser's default.
+        let is_fallback = |source| {
+            if config.read_only {
                 source == Source::Default.kafka_number()
             } else {
                 source != Source::DynamicBroker.kafka_number()
             }
         };
         Setting {
-            name: it.name.to_string(),
-            value: it.value.map(String::from),
-            default: it
+            name: config.name.to_string(),
+            value: config.value.map(String::from),
+            default: config
                 .synonyms
                 .into_iter()
-                .find(|it| applies(it.source))
-                .and_then(|it| it.value)
+                .find(|synonym| is_fallback(synonym.source))
+                .and_then(|synonym| synonym.value)
                 .map(String::from),
-            source: source(it.config_source),
-            read_only: it.read_only,
-            secret: it.is_sensitive,
-            doc: lookup(Scope::Broker, &it.name).map_or("", |key| key.doc),
+            source: setting_source(config.config_source),
+            read_only: config.read_only,
+            secret: config.is_sensitive,
+            doc: lookup(Scope::Broker, &config.name).map_or("", |key| key.doc),
         }
     });
     Ok(settings.collect())
 }
 
 /// Maps Kafka's `ConfigSource` number to the API's name.
-fn source(kafka_number: i8) -> SettingSource {
+fn setting_source(kafka_number: i8) -> SettingSource {
     match kafka_number {
         1 => SettingSource::Topic,
         2 => SettingSource::Node,
@@ -141,22 +149,22 @@ fn source(kafka_number: i8) -> SettingSource {
     }
 }
 
-pub(crate) async fn show(call: Call, (): ()) -> Result<Json<List<Setting>>> {
-    Ok(Json(List { items: settings(&call, owner(&call)?).await? }))
+pub(crate) async fn list_settings(call: Call, (): ()) -> Result<Json<List<Setting>>> {
+    Ok(Json(List { items: settings_of(&call, settings_owner(&call)?).await? }))
 }
 
-/// Changes settings, or only validates the changes in a dry run. Returns each value before and after, with any warning.
-pub(crate) async fn change(
+/// Changes the settings of the topic, group or node in the path, or only validates the changes in a dry run. Returns each value before and after, with any warning.
+pub(crate) async fn change_settings(
     call: Call,
-    Json(new): Json<NewSettings>,
+    Json(request): Json<NewSettings>,
 ) -> Result<Json<SettingChanges>> {
-    let owner = owner(&call)?;
-    let settings = settings(&call, owner).await?;
+    let owner = settings_owner(&call)?;
+    let settings = settings_of(&call, owner).await?;
     let mut changes = Vec::new();
-    for (name, value) in &new.changes {
-        let Some(old) = settings.iter().find(|it| it.name == *name) else {
+    for (name, value) in &request.changes {
+        let Some(current) = settings.iter().find(|setting| setting.name == *name) else {
             let hint = broker::config::nearest(owner.scope(), &format!("{name:.100}"))
-                .map(|it| format!(" Did you mean {it}?"));
+                .map(|nearest| format!(" Did you mean {nearest}?"));
             return Err(invalid(format!(
                 "There is no {} setting '{name}'.{}",
                 owner.scope().name(),
@@ -164,45 +172,47 @@ pub(crate) async fn change(
             )));
         };
 
-        let after = if old.secret {
+        let after = if current.secret {
             None
         } else {
-            value.as_deref().or(old.default.as_deref()).map(str::trim)
+            value.as_deref().or(current.default.as_deref()).map(str::trim)
         };
-        let warning =
-            after.and_then(|after| warning(name, old.value.as_deref().unwrap_or_default(), after));
+        let warning = after.and_then(|after| {
+            change_warning(name, current.value.as_deref().unwrap_or_default(), after)
+        });
         changes.push(SettingChange {
             name: name.clone(),
-            before: old.value.clone(),
+            before: current.value.clone(),
             after: after.map(str::to_owned),
             warning,
         });
     }
 
-    call.agent.change_settings(owner, &new.changes, new.dry_run).await?;
+    call.agent.change_settings(owner, &request.changes, request.dry_run).await?;
     if let SettingsOf::Node(node) = owner
-        && !new.dry_run
+        && !request.dry_run
         // The change is stored, so a failed read must not fail the request.
-        && let Ok(in_force) = node_settings(&call, node).await
+        && let Ok(effective_settings) = node_settings(&call, node).await
     {
-        for (change, value) in changes.iter_mut().zip(new.changes.values()) {
-            // The cluster's value of a shared setting replaces the node's own.
-            let is_overruled =
-                |it: &&Setting| it.name == change.name && !matches!(it.source, SettingSource::Node);
+        for (change, value) in changes.iter_mut().zip(request.changes.values()) {
+            // For a setting that all nodes share, the cluster's value overrides the node's own.
+            let is_overridden = |setting: &&Setting| {
+                setting.name == change.name && !matches!(setting.source, SettingSource::Node)
+            };
             if value.is_some()
-                && let Some(kept) = in_force.iter().find(is_overruled)
+                && let Some(effective) = effective_settings.iter().find(is_overridden)
             {
-                change.after.clone_from(&kept.value);
+                change.after.clone_from(&effective.value);
                 change.warning =
                     Some("The change is stored, but the node uses the cluster's value.");
             }
         }
     }
-    Ok(Json(SettingChanges { dry_run: new.dry_run, changes }))
+    Ok(Json(SettingChanges { dry_run: request.dry_run, changes }))
 }
 
-/// Points out changes that can lose records.
-fn warning(name: &str, before: &str, after: &str) -> Option<&'static str> {
+/// A warning for a change of the setting `name` that can lose records, or has no effect. `None` for a harmless one.
+fn change_warning(name: &str, before: &str, after: &str) -> Option<&'static str> {
     // A negative limit means none.
     let limit = |text: &str| text.parse::<u64>().unwrap_or(u64::MAX);
     let gains = |word| after.contains(word) && !before.contains(word);

@@ -1,4 +1,4 @@
-//! Topics and their partitions. Names and leaders are current, and figures come from the last survey.
+//! Topics and their partitions. Names and leaders are current, and sizes and rates come from the statistics last collected from all nodes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -55,7 +55,7 @@ pub(crate) struct Partition {
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Listing {
+pub(crate) struct TopicListQuery {
     /// Text that the name must contain.
     #[serde(default)]
     q: String,
@@ -96,108 +96,124 @@ pub(crate) struct Growth {
     total: i32,
 }
 
-/// Describes a topic from its metadata and its statistics in the last survey.
-fn row(topic: &TopicImage, figures: &TopicFigures) -> Topic {
-    let led = || (0..).zip(&topic.partitions).filter(|(_, it)| it.leader.is_some());
+/// Describes a topic from its metadata and its last collected statistics.
+fn topic_summary(topic: &TopicImage, stats: &TopicFigures) -> Topic {
+    let online_partitions =
+        || (0..).zip(&topic.partitions).filter(|(_, partition)| partition.leader.is_some());
     Topic {
         name: topic.name.clone(),
         internal: topic.internal,
         partitions: topic.partitions.len(),
         replication_factor: topic.factor(0),
-        records: figures.records,
-        bytes: figures.bytes,
+        records: stats.records,
+        bytes: stats.bytes,
         bucket_bytes: topic
             .partitions
             .iter()
-            .filter_map(|it| Some(it.in_bucket()?.bytes))
-            .reduce(|sum, it| sum + it),
-        records_per_second: figures.records_per_second,
-        under_replicated: led().filter(|(number, it)| it.isr.len() < topic.factor(*number)).count(),
-        offline: topic.partitions.len() - led().count(),
-        open_letters: figures.open_letters,
+            .filter_map(|partition| Some(partition.in_bucket()?.bytes))
+            .reduce(|sum, bytes| sum + bytes),
+        records_per_second: stats.records_per_second,
+        under_replicated: online_partitions()
+            .filter(|(index, partition)| partition.isr.len() < topic.factor(*index))
+            .count(),
+        offline: topic.partitions.len() - online_partitions().count(),
+        open_letters: stats.open_letters,
     }
 }
 
-pub(crate) async fn list(call: Call, Query(listing): Query<Listing>) -> Result<Json<Page<Topic>>> {
-    select(&call, &listing, &|topic| listing.internal || !topic.internal).await
+pub(crate) async fn list_topics(
+    call: Call,
+    Query(query): Query<TopicListQuery>,
+) -> Result<Json<Page<Topic>>> {
+    topic_page(&call, &query, &|topic| query.internal || !topic.internal).await
 }
 
 /// Lists the dead-letter topics, including those of the AMQP queues that get dead letters.
-pub(crate) async fn list_dead_letters(
+pub(crate) async fn list_dead_letter_topics(
     call: Call,
-    Query(listing): Query<Listing>,
+    Query(query): Query<TopicListQuery>,
 ) -> Result<Json<Page<Topic>>> {
-    let of_exchanges = call.agent.letter_queues();
-    let takes_letters = |topic: &TopicImage| {
-        of_exchanges.contains(&*topic.name)
-            || call.gateway().topic_config(topic.id).is_some_and(|it| it.dead_letter_enabled)
+    let amqp_dead_letter_queues = call.agent.letter_queues();
+    let is_dead_letter_topic = |topic: &TopicImage| {
+        amqp_dead_letter_queues.contains(&*topic.name)
+            || call
+                .gateway()
+                .topic_config(topic.id)
+                .is_some_and(|config| config.dead_letter_enabled)
     };
-    select(&call, &listing, &takes_letters).await
+    topic_page(&call, &query, &is_dead_letter_topic).await
 }
 
-/// Builds one sorted page of the topics that pass `is_wanted`, match the query, and that the caller may describe.
-async fn select(
+/// Builds one sorted page of the topics that pass `is_included`, match the query, and that the caller may describe.
+async fn topic_page(
     call: &Call,
-    listing: &Listing,
-    is_wanted: &(dyn Fn(&TopicImage) -> bool + Sync),
+    query: &TopicListQuery,
+    is_included: &(dyn Fn(&TopicImage) -> bool + Sync),
 ) -> Result<Json<Page<Topic>>> {
-    let survey = call.gateway().surveyor().survey().await;
+    let stats = call.gateway().surveyor().survey().await;
     let image = call.gateway().image();
-    let matches = page::containing(&listing.q);
-    let topics =
-        image.topics().filter(|it| matches(&it.name) && is_wanted(it) && call.sees_topic(&it.name));
-    let mut topics: Vec<_> = topics.map(|it| (it, survey.topic(it.id))).collect();
+    let matches_name = page::name_matcher(&query.q);
+    let topics = image.topics().filter(|topic| {
+        matches_name(&topic.name) && is_included(topic) && call.can_describe_topic(&topic.name)
+    });
+    let mut topics: Vec<_> = topics.map(|topic| (topic, stats.topic(topic.id))).collect();
     page::sort(
         &mut topics,
-        listing.sort.as_deref(),
+        query.sort.as_deref(),
         &[
-            ("name", |a, b| a.0.name.cmp(&b.0.name)),
-            ("partitions", |a, b| a.0.partitions.len().cmp(&b.0.partitions.len())),
-            ("records", |a, b| a.1.records.cmp(&b.1.records)),
-            ("bytes", |a, b| a.1.bytes.cmp(&b.1.bytes)),
-            ("records_per_second", |a, b| {
-                a.1.records_per_second.total_cmp(&b.1.records_per_second)
+            ("name", |(a, _), (b, _)| a.name.cmp(&b.name)),
+            ("partitions", |(a, _), (b, _)| a.partitions.len().cmp(&b.partitions.len())),
+            ("records", |(_, a), (_, b)| a.records.cmp(&b.records)),
+            ("bytes", |(_, a), (_, b)| a.bytes.cmp(&b.bytes)),
+            ("records_per_second", |(_, a), (_, b)| {
+                a.records_per_second.total_cmp(&b.records_per_second)
             }),
         ],
     )?;
-    Page::of(&survey, &topics, listing.offset, listing.limit, |it| row(it.0, it.1)).map(Json)
+    Page::of(&stats, &topics, query.offset, query.limit, |(topic, topic_stats)| {
+        topic_summary(topic, topic_stats)
+    })
+    .map(Json)
 }
 
-pub(crate) async fn show(call: Call, (): ()) -> Result<Json<Topic>> {
+pub(crate) async fn describe_topic(call: Call, (): ()) -> Result<Json<Topic>> {
     let topic = call.topic()?;
-    Ok(Json(row(&topic, call.gateway().surveyor().survey().await.topic(topic.id))))
+    Ok(Json(topic_summary(&topic, call.gateway().surveyor().survey().await.topic(topic.id))))
 }
 
-/// Lists one page of a topic's partitions, with their replicas, offsets and sizes.
-pub(crate) async fn partitions(
+/// Lists one page of a topic's partitions, with their replicas from the metadata, and their offsets and sizes from the last collected statistics. The bucket is the tiered storage.
+pub(crate) async fn list_partitions(
     call: Call,
     Query(paging): Query<Paging>,
 ) -> Result<Json<Page<Partition>>> {
     let topic = call.topic()?;
-    let survey = call.gateway().surveyor().survey().await;
-    let ids = |nodes: &[NodeId]| nodes.iter().map(|it| it.0).collect();
-    let all: Vec<_> = (0..).zip(&topic.partitions).collect();
-    let page = Page::of(&survey, &all, paging.offset, paging.limit, |&(partition, state)| {
-        let extent = survey.topic(topic.id).extent(partition);
+    let stats = call.gateway().surveyor().survey().await;
+    let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
+    let partitions: Vec<_> = (0..).zip(&topic.partitions).collect();
+    let page = Page::of(&stats, &partitions, paging.offset, paging.limit, |&(partition, state)| {
+        let offset_range = stats.topic(topic.id).extent(partition);
         Partition {
             partition,
-            leader: state.leader.map(|it| it.0),
+            leader: state.leader.map(|leader| leader.0),
             leader_epoch: state.leader_epoch.0,
             replicas: ids(&state.replicas),
             in_sync: ids(&state.isr),
-            start: extent.map(|it| it.start),
-            end: extent.map(|it| it.end),
-            bytes: extent.map_or(0, |it| it.bytes),
-            bucket_bytes: state.in_bucket().map(|it| it.bytes),
-            uploaded_end: state.in_bucket().map(|it| it.end),
+            start: offset_range.map(|range| range.start),
+            end: offset_range.map(|range| range.end),
+            bytes: offset_range.map_or(0, |range| range.bytes),
+            bucket_bytes: state.in_bucket().map(|uploaded| uploaded.bytes),
+            uploaded_end: state.in_bucket().map(|uploaded| uploaded.end),
         }
     });
     page.map(Json)
 }
 
-/// Creates a topic, and answers 201 with its description.
-pub(crate) async fn create(call: Call, Json(new): Json<NewTopic>) -> Result<(StatusCode, Topic)> {
-    let NewTopic { name, partitions, replication_factor, settings: configs } = new;
+/// Creates a topic, and responds with 201 and its description.
+pub(crate) async fn create_topic(
+    call: Call,
+    Json(request): Json<NewTopic>,
+) -> Result<(StatusCode, Topic)> {
+    let NewTopic { name, partitions, replication_factor, settings: configs } = request;
     let topic = call
         .agent
         .create_topic(CreateTopic {
@@ -208,18 +224,18 @@ pub(crate) async fn create(call: Call, Json(new): Json<NewTopic>) -> Result<(Sta
             ..Default::default()
         })
         .await?;
-    Ok((StatusCode::CREATED, row(&topic, &TopicFigures::default())))
+    Ok((StatusCode::CREATED, topic_summary(&topic, &TopicFigures::default())))
 }
 
-pub(crate) async fn delete(call: Call, (): ()) -> Result<()> {
+pub(crate) async fn delete_topic(call: Call, (): ()) -> Result<()> {
     Ok(call.agent.delete_topic(&*call.topic()?).await?)
 }
 
-pub(crate) async fn grow(call: Call, Json(Growth { total }): Json<Growth>) -> Result<()> {
+pub(crate) async fn add_partitions(call: Call, Json(Growth { total }): Json<Growth>) -> Result<()> {
     Ok(call.agent.grow_topic(&*call.topic()?, total).await?)
 }
 
-pub(super) fn refuse_internal(name: &str) -> Result<()> {
+pub(super) fn reject_internal_topic(name: &str) -> Result<()> {
     if is_internal(name) {
         Err(invalid(format!("The topic '{name}' belongs to the broker.")))
     } else {

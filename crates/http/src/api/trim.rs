@@ -4,11 +4,11 @@ use client::Isolation;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::topics::refuse_internal;
+use super::topics::reject_internal_topic;
 use crate::call::Call;
 use crate::error::{Code, Result, invalid};
 use crate::exchange::Json;
-use crate::reading::cursor::{self, Origin};
+use crate::reading::cursor::{self, StartPosition};
 use gateway::{END, START};
 
 #[derive(Deserialize, JsonSchema)]
@@ -41,33 +41,37 @@ struct TrimmedPartition {
     new_start: i64,
 }
 
-/// Deletes the records before an offset or a time, unless the request is a dry run. Returns each partition's old and new start.
-pub(crate) async fn trim(call: Call, Json(trim): Json<Trim>) -> Result<Json<Trimmed>> {
+/// Deletes the records before an offset or a time (DeleteRecords), unless the request is a dry run. Returns each partition's old and new log start offset.
+pub(crate) async fn trim_topic(call: Call, Json(request): Json<Trim>) -> Result<Json<Trimmed>> {
     let topic = call.topic()?;
-    refuse_internal(&topic.name)?;
-    let before = match &trim.before {
-        Place::Offset(offset) => Origin::Offset((*offset).try_into().unwrap_or(i64::MAX)),
-        Place::Text(text) if text != "newest" => Origin::parse("before", Some(text))?,
+    reject_internal_topic(&topic.name)?;
+    let before = match &request.before {
+        Place::Offset(offset) => StartPosition::Offset((*offset).try_into().unwrap_or(i64::MAX)),
+        Place::Text(text) if text != "newest" => StartPosition::parse("before", Some(text))?,
         Place::Text(_) => return Err(invalid("To delete all records, give 'end'.")),
     };
-    if matches!(before, Origin::Lookup(ms) if ms > call.gateway().env().clock.wall_ms()) {
+    if matches!(before, StartPosition::Timestamp(ms) if ms > call.gateway().env().clock.wall_ms()) {
         return Err(invalid("That time is in the future. To delete all records, give 'end'."));
     }
 
-    let here = call.gateway().topic_config(topic.id);
-    if here.is_some_and(|it| !it.log.cleanup.delete) {
+    let config = call.gateway().topic_config(topic.id);
+    if config.is_some_and(|config| !config.log.cleanup.delete) {
         return Err(Code::Conflict
             .says("The topic is only compacted. To trim it, add delete to its cleanup.policy."));
     }
 
-    let numbers = cursor::partitions(&topic, trim.partition)?;
-    let look_up = |at| call.agent.offsets(&topic, &numbers, at, Isolation::ReadUncommitted);
+    let partition_indexes = cursor::partition_indexes(&topic, request.partition)?;
+    let list_offsets = |timestamp| {
+        call.agent.offsets(&topic, &partition_indexes, timestamp, Isolation::ReadUncommitted)
+    };
     let (starts, mut ends) = match before {
-        Origin::Lookup(at) => (look_up(START).await?, look_up(at).await?),
-        Origin::Offset(_) => (look_up(START).await?, look_up(END).await?),
+        StartPosition::Timestamp(timestamp) => {
+            (list_offsets(START).await?, list_offsets(timestamp).await?)
+        }
+        StartPosition::Offset(_) => (list_offsets(START).await?, list_offsets(END).await?),
     };
 
-    if let Origin::Offset(offset) = before {
+    if let StartPosition::Offset(offset) = before {
         if ends.values().all(|end| *end < offset) {
             return Err(invalid(format!(
                 "Offset {offset} is past the end. For a time, give a date, and for all records 'end'."
@@ -80,11 +84,16 @@ pub(crate) async fn trim(call: Call, Json(trim): Json<Trim>) -> Result<Json<Trim
         TrimmedPartition { partition, start, new_start: end.max(start) }
     });
     let partitions: Vec<_> = plan.collect();
-    if !trim.dry_run {
-        let moved = partitions.iter().filter(|it| it.new_start > it.start);
+    if !request.dry_run {
+        let changed = partitions.iter().filter(|partition| partition.new_start > partition.start);
         call.agent
-            .trim(&topic, &moved.map(|it| (it.partition, it.new_start)).collect::<Vec<_>>())
+            .trim(
+                &topic,
+                &changed
+                    .map(|partition| (partition.partition, partition.new_start))
+                    .collect::<Vec<_>>(),
+            )
             .await?;
     }
-    Ok(Json(Trimmed { dry_run: trim.dry_run, partitions }))
+    Ok(Json(Trimmed { dry_run: request.dry_run, partitions }))
 }

@@ -1,10 +1,12 @@
-//! Reads keys and values by their schemas, with the rights of the caller. Bytes without a known schema stay as they are.
+//! Reads keys and values by their schemas, with the permissions of the caller. Bytes without a known schema stay as they are.
 
 use serde_json::value::RawValue;
 
 /// A key or value whose schema is known.
+#[deprecated = "RN:pub:6363219:Part:DecodedPayload"]
 pub struct Part {
     /// The id of the schema.
+    #[deprecated = "RN:pub:1779097:id:schema_id"]
     pub id: i32,
     /// Its JSON, or why it does not fit the schema.
     pub json: Result<Box<RawValue>, String>,
@@ -12,6 +14,7 @@ pub struct Part {
 
 /// What the schemas of a record say.
 #[derive(Default)]
+#[deprecated = "RN:pub:4089211:Decoded:DecodedRecord"]
 pub struct Decoded {
     /// About its key.
     pub key: Option<Part>,
@@ -20,12 +23,13 @@ pub struct Decoded {
 }
 
 impl Part {
-    pub(crate) fn text(part: Option<&Part>) -> Option<&str> {
-        part?.json.as_ref().ok().map(|it| it.get())
+    pub(crate) fn json_text(part: Option<&Part>) -> Option<&str> {
+        part?.json.as_ref().ok().map(|json| json.get())
     }
 }
 
 /// The key, the value and the headers of a record.
+#[deprecated = "RN:pub:1796644:Parts:RecordParts"]
 pub type Parts<'a> = (Option<&'a [u8]>, Option<&'a [u8]>, &'a [(&'a [u8], Option<&'a [u8]>)]);
 
 /// Knows the schemas of one search or stream.

@@ -5,21 +5,22 @@ pub(crate) mod tree;
 
 use std::cmp::Ordering;
 
-use self::tree::{Field, Filter, Test};
+use self::tree::{Field, Filter, Predicate};
 use super::decoding::{Decoded, Decoder};
 use super::record::{Record, RecordView};
 use crate::error::Result;
 
 /// A filter, and the schemas that make records readable for it.
-pub(crate) struct Selector {
+pub(crate) struct DecodingFilter {
     pub filter: Filter,
     pub decoder: Box<dyn Decoder>,
 }
 
-impl Selector {
-    /// The record, if it matches. It has to run on a worker.
+impl DecodingFilter {
+    /// The record in its JSON form, if it matches. It may wait for the schema registry, so it has to run on a blocking thread.
     pub fn select(&self, view: &RecordView<'_>) -> Option<Record> {
-        if !self.filter.reads_decoded() && !self.filter.matches(view, &Decoded::default()) {
+        // A filter that does not depend on schemas can reject a record before it is decoded.
+        if !self.filter.depends_on_schema() && !self.filter.matches(view, &Decoded::default()) {
             return None;
         }
         let decoded = self.decoder.decode((view.key, view.value, view.headers));
@@ -34,12 +35,16 @@ impl Filter {
         contains: Option<&str>,
         expression: Option<&str>,
     ) -> Result<Filter> {
-        let key =
-            key.map(|key| Filter::Test(Field::Key(Vec::new()), Test::Text(Ordering::is_eq, key)));
-        let contains =
-            contains.filter(|it| !it.is_empty()).map(|it| Filter::Anywhere(it.to_lowercase()));
-        let expression =
-            expression.filter(|it| !it.trim().is_empty()).map(parse::parse).transpose()?;
+        // An empty JSON path stands for all bytes of the key.
+        let key = key
+            .map(|key| Filter::Test(Field::Key(Vec::new()), Predicate::Text(Ordering::is_eq, key)));
+        let contains = contains
+            .filter(|text| !text.is_empty())
+            .map(|text| Filter::Anywhere(text.to_lowercase()));
+        let expression = expression
+            .filter(|text| !text.trim().is_empty())
+            .map(parse::parse_filter)
+            .transpose()?;
         Ok(Filter::All([key, contains, expression].into_iter().flatten().collect()))
     }
 }

@@ -75,6 +75,7 @@ pub(crate) enum Time {
 
 impl Time {
     /// The time in milliseconds since 1970. Fails if it is malformed or implausible.
+    #[deprecated = "RN:pub:3967535:ms:to_millis"]
     pub fn ms(&self) -> Result<i64> {
         let ms = match self {
             Time::Number(ms) => forms::time::plausible((*ms).max(0)),
@@ -97,17 +98,17 @@ impl RecordView<'_> {
 
     /// Copies the record into its JSON form, with what its schemas have decoded.
     pub fn to_record(&self, decoded: Decoded) -> Record {
-        let fields = |part| match part {
+        let schema_fields = |payload| match payload {
             Some(Part { id, json: Ok(json) }) => (Some(id), Some(json), None),
             Some(Part { id, json: Err(error) }) => (Some(id), None, Some(error)),
             None => (None, None, None),
         };
-        let (key_schema_id, key_decoded, key_schema_error) = fields(decoded.key);
-        let (value_schema_id, value_decoded, value_schema_error) = fields(decoded.value);
-        let (key, key_base64) = encode(self.key);
-        let (value, value_base64) = encode(self.value);
+        let (key_schema_id, key_decoded, key_schema_error) = schema_fields(decoded.key);
+        let (value_schema_id, value_decoded, value_schema_error) = schema_fields(decoded.value);
+        let (key, key_base64) = to_text_or_base64(self.key);
+        let (value, value_base64) = to_text_or_base64(self.value);
         let headers = self.headers.iter().map(|&(name, value)| {
-            let (value, value_base64) = encode(value);
+            let (value, value_base64) = to_text_or_base64(value);
             Header { name: String::from_utf8_lossy(name).into_owned(), value, value_base64 }
         });
         let RecordView { partition, offset, timestamp, .. } = *self;
@@ -133,9 +134,13 @@ impl RecordView<'_> {
 
 impl Record {
     /// Converts a consumed record into its JSON form, without decoding by a schema.
+    #[deprecated = "RN:pub:4737570:of:from_consumed"]
     pub fn of(record: &ConsumedRecord) -> Record {
-        let headers: Vec<_> =
-            record.headers.iter().map(|it| (it.name.as_bytes(), it.value.as_deref())).collect();
+        let headers: Vec<_> = record
+            .headers
+            .iter()
+            .map(|header| (header.name.as_bytes(), header.value.as_deref()))
+            .collect();
         let partition = record.partition;
         let offset = record.offset.0;
         let timestamp = record.timestamp.0;
@@ -145,23 +150,25 @@ impl Record {
             .to_record(Decoded::default())
     }
 
-    /// About how much memory it takes.
+    /// About how much memory this record takes.
+    #[deprecated = "RN:pub:8393183:cost:memory_size"]
     pub fn cost(&self) -> usize {
-        let decoded = self.key_decoded.iter().chain(&self.value_decoded).map(|it| it.get().len());
+        let decoded =
+            self.key_decoded.iter().chain(&self.value_decoded).map(|json| json.get().len());
         self.size + decoded.sum::<usize>() + size_of::<Record>() + size_of_val(&self.headers[..])
     }
 }
 
 /// Returns the bytes as text if they are UTF-8, and otherwise as base64 in the second value.
-fn encode(bytes: Option<&[u8]>) -> (Option<String>, Option<String>) {
+fn to_text_or_base64(bytes: Option<&[u8]>) -> (Option<String>, Option<String>) {
     match bytes.map(std::str::from_utf8) {
         Some(Ok(text)) => (Some(text.to_owned()), None),
-        _ => (None, bytes.map(|it| STANDARD.encode(it))),
+        _ => (None, bytes.map(|bytes| STANDARD.encode(bytes))),
     }
 }
 
 /// The bytes of a field that is given as text or as base64. Fails if it has both forms.
-pub(crate) fn decode(
+pub(crate) fn from_text_or_base64(
     field: &str,
     text: Option<String>,
     base64: Option<String>,
@@ -171,7 +178,7 @@ pub(crate) fn decode(
         (None, Some(base64)) => STANDARD
             .decode(base64)
             .map(Some)
-            .map_err(|it| invalid(format!("{field}_base64 is invalid: {it}"))),
+            .map_err(|error| invalid(format!("{field}_base64 is invalid: {error}"))),
         (Some(_), Some(_)) => {
             Err(invalid(format!("Give {field} or {field}_base64, but not both.")))
         }

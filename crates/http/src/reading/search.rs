@@ -16,8 +16,8 @@ use gateway::finding::Term;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::fetch::{HEADERS_MAX, Source};
-use super::filter::Selector;
+use super::fetch::{Direction, HEADERS_MAX, TopicReader};
+use super::filter::DecodingFilter;
 use super::record::{Record, RecordView};
 use crate::call::App;
 use crate::error::Result;
@@ -30,11 +30,12 @@ const WINDOW_MIN: i64 = 16;
 const WINDOW_BYTES: usize = 1 << 20;
 
 /// How long one search may occupy a worker before other requests get it.
-const TURN: Duration = Duration::from_millis(200);
+const TIME_SLICE: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Copy, Serialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Stopped {
+#[schemars(rename = "Stopped")]
+pub(crate) enum StopReason {
     End,
     Limit,
     Time,
@@ -42,28 +43,33 @@ pub(crate) enum Stopped {
 }
 
 #[derive(Default, Serialize, JsonSchema)]
-pub(crate) struct Scanned {
+#[schemars(rename = "Scanned")]
+pub(crate) struct ScanStats {
     records: u64,
     pub bytes: usize,
     pub ms: u64,
 }
 
 pub(crate) struct Search {
-    pub source: Source,
-    pub filter: Arc<Selector>,
+    #[deprecated = "RN:pub:7309248:source:reader"]
+    pub source: TopicReader,
+    pub filter: Arc<DecodingFilter>,
     /// The key or id that all matches have, if the topic has a key index.
+    #[deprecated = "RN:pub:2231005:indexed:index_term"]
     pub indexed: Option<Term>,
-    pub is_backward: bool,
+    pub direction: Direction,
     pub limit: usize,
+    #[deprecated = "RN:pub:7625589:until:deadline"]
     pub until: Deadline,
     pub bytes_max: usize,
 }
 
-pub(crate) struct Outcome {
+pub(crate) struct SearchOutcome {
     pub records: Vec<Record>,
-    pub scanned: Scanned,
-    pub stopped: Stopped,
+    pub scanned: ScanStats,
+    pub stopped: StopReason,
     /// What is left of each partition.
+    #[deprecated = "RN:pub:2344492:rest:unread"]
     pub rest: Vec<(i32, Range<i64>)>,
 }
 
@@ -72,142 +78,166 @@ struct PartitionScan {
     partition: i32,
     unread: Range<i64>,
     /// Matches that wait to be merged into the result, in the order of the search.
-    found: VecDeque<Record>,
+    matches: VecDeque<Record>,
     /// The timestamp at the edge of `unread`.
-    reached: Option<i64>,
-    window: i64,
+    edge_timestamp: Option<i64>,
+    /// How many offsets to read next.
+    window_size: i64,
+}
+
+/// Whether reading a window may stop before its first fetch.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FirstFetch {
+    /// The request has made no progress yet, so it fetches even without a budget.
+    Required,
+    IfBudgetAllows,
 }
 
 /// The result of reading one window.
 #[derive(Default)]
-struct Window {
-    found: VecDeque<Record>,
-    cost: usize,
-    /// There were more matches than can be used. `found` has those that come first in the search.
+struct WindowResult {
+    matches: VecDeque<Record>,
+    memory_size: usize,
+    /// There were more matches than can be used. `matches` has those that come first in the search.
     is_full: bool,
-    /// It took more than one [`TURN`].
+    /// It took more than one [`TIME_SLICE`].
     is_slow: bool,
-    reached: Option<i64>,
+    edge_timestamp: Option<i64>,
     records: u64,
     bytes: usize,
 }
 
 impl Search {
-    /// Searches these offset ranges of partitions, and merges the matches by timestamp, until the limit or the budget is reached.
-    pub async fn run(&self, app: &App, ranges: Vec<(i32, Range<i64>)>) -> Result<Outcome> {
+    /// Searches these offset ranges of partitions, and merges the matches by timestamp, until the limit or the budget is reached. It reads each partition in windows of offsets, and always continues with the one whose next timestamp comes first.
+    pub async fn run(&self, app: &App, ranges: Vec<(i32, Range<i64>)>) -> Result<SearchOutcome> {
         let scan = |(partition, unread)| PartitionScan {
             partition,
             unread,
-            found: VecDeque::new(),
-            reached: None,
-            window: WINDOW_MIN,
+            matches: VecDeque::new(),
+            edge_timestamp: None,
+            window_size: WINDOW_MIN,
         };
 
         let mut scans: Vec<_> = ranges.into_iter().map(scan).collect();
-        // The first window is read whatever the budget says.
-        if self.is_backward
+        // The first window, that of the last partition, is read whatever the budget says. So it is as small as possible.
+        if self.direction == Direction::Backward
             && let Some(first) = scans.last_mut()
         {
-            first.window = 1;
+            first.window_size = 1;
         }
 
-        let mut turns: BinaryHeap<_> = (0..scans.len()).map(|at| (i64::MAX, at)).collect();
+        // A max-heap of priorities and indexes into `scans`. A partition without a known timestamp comes first.
+        let mut queue: BinaryHeap<_> = (0..scans.len()).map(|index| (i64::MAX, index)).collect();
         let mut records = Vec::new();
-        let mut scanned = Scanned::default();
-        let mut held = 0;
-        let mut stopped = None;
-        let mut has_moved = false;
+        let mut scanned = ScanStats::default();
+        let mut matches_memory = 0;
+        let mut stop_reason = None;
+        let mut has_progressed = false;
         while records.len() < self.limit
-            && let Some((_, at)) = turns.pop()
+            && let Some((_, index)) = queue.pop()
         {
-            let scan = &mut scans[at];
-            if let Some(record) = scan.found.pop_front() {
+            let scan = &mut scans[index];
+            if let Some(record) = scan.matches.pop_front() {
                 records.push(record);
             } else {
-                stopped = self.spent(scanned.bytes, held).filter(|_| has_moved);
+                stop_reason =
+                    self.exhausted_budget(scanned.bytes, matches_memory).filter(|_| has_progressed);
                 // Once the budget is spent, partitions that have buffered matches still contribute them.
-                if stopped.is_some() || scan.unread.is_empty() {
+                if stop_reason.is_some() || scan.unread.is_empty() {
                     continue;
                 }
 
-                let wanted = self.limit - records.len();
-                held += match &self.indexed {
-                    Some(term) => self.look_up(app, scan, term, &mut scanned).await?,
-                    None => self.advance(app, scan, wanted, has_moved, &mut scanned).await?,
+                let matches_max = self.limit - records.len();
+                matches_memory += match &self.indexed {
+                    Some(term) => self.read_from_key_index(app, scan, term, &mut scanned).await?,
+                    None => {
+                        let first_fetch = if has_progressed {
+                            FirstFetch::IfBudgetAllows
+                        } else {
+                            FirstFetch::Required
+                        };
+                        self.read_window(app, scan, matches_max, first_fetch, &mut scanned).await?
+                    }
                 };
-                has_moved = true;
+                has_progressed = true;
             }
 
-            let time = scan.found.front().map(|it| it.timestamp).or(scan.reached);
-            turns.push((time.map_or(i64::MAX, |it| if self.is_backward { it } else { !it }), at));
+            let time = scan.matches.front().map(|record| record.timestamp).or(scan.edge_timestamp);
+            let priority = match (time, self.direction) {
+                (None, _) => i64::MAX,
+                (Some(time), Direction::Backward) => time,
+                // Reverses the order without overflow, so that the oldest comes first.
+                (Some(time), Direction::Forward) => !time,
+            };
+            queue.push((priority, index));
         }
 
-        let rest: Vec<_> = scans
+        let unread_ranges: Vec<_> = scans
             .iter()
-            .map(|it| (it.partition, self.rest(it)))
-            .filter(|it| !it.1.is_empty())
+            .map(|scan| (scan.partition, self.remaining_range(scan)))
+            .filter(|(_, range)| !range.is_empty())
             .collect();
-        let stopped = match stopped {
-            _ if rest.is_empty() => Stopped::End,
-            Some(stopped) if records.len() < self.limit => stopped,
-            _ => Stopped::Limit,
+        let stop_reason = match stop_reason {
+            _ if unread_ranges.is_empty() => StopReason::End,
+            Some(stop_reason) if records.len() < self.limit => stop_reason,
+            _ => StopReason::Limit,
         };
-        Ok(Outcome { records, scanned, stopped, rest })
+        Ok(SearchOutcome { records, scanned, stopped: stop_reason, rest: unread_ranges })
     }
 
-    /// Which budget is used up, if any. `scanned` is the bytes read so far, and `held` the memory of the matches.
-    fn spent(&self, scanned: usize, held: usize) -> Option<Stopped> {
-        if scanned >= self.bytes_max || held >= FOUND_BYTES_MAX {
-            return Some(Stopped::Bytes);
+    /// Which budget is used up, if any.
+    fn exhausted_budget(&self, scanned_bytes: usize, matches_memory: usize) -> Option<StopReason> {
+        if scanned_bytes >= self.bytes_max || matches_memory >= FOUND_BYTES_MAX {
+            return Some(StopReason::Bytes);
         }
-        self.until.has_passed().then_some(Stopped::Time)
+        self.until.has_passed().then_some(StopReason::Time)
     }
 
     /// The offsets of a partition that the next page has to search, including those of matches that were not returned.
-    fn rest(&self, scan: &PartitionScan) -> Range<i64> {
-        match scan.found.front() {
+    fn remaining_range(&self, scan: &PartitionScan) -> Range<i64> {
+        match scan.matches.front() {
             None => scan.unread.clone(),
-            Some(next) if self.is_backward => scan.unread.start..next.offset + 1,
-            Some(next) => next.offset..scan.unread.end,
+            Some(next_match) if self.direction == Direction::Backward => {
+                scan.unread.start..next_match.offset + 1
+            }
+            Some(next_match) => next_match.offset..scan.unread.end,
         }
     }
 
-    /// Gets the next matches of one partition from the key index, and stores them in `scan`. Returns their size in memory.
-    async fn look_up(
+    /// Gets the next candidates of one partition from its key index, filters them, and stores the matches in `scan`. Each call asks for more than the last. Returns the size of the matches in memory.
+    async fn read_from_key_index(
         &self,
         app: &App,
         scan: &mut PartitionScan,
         term: &Term,
-        scanned: &mut Scanned,
+        scanned: &mut ScanStats,
     ) -> Result<usize> {
         let partition = scan.partition;
-        let count = scan.window.try_into().unwrap_or(usize::MAX);
+        let count = scan.window_size.try_into().unwrap_or(usize::MAX);
         let unread = scan.unread.clone();
-        let mut page =
-            self.source.look_up(term, count, partition, unread, self.is_backward).await?;
+        let mut page = self.source.look_up(term, count, partition, unread, self.direction).await?;
         scan.unread = match page.rest.pop() {
             Some(rest) => rest.offsets,
-            None if self.is_backward => scan.unread.start..scan.unread.start,
+            None if self.direction == Direction::Backward => scan.unread.start..scan.unread.start,
             None => scan.unread.end..scan.unread.end,
         };
-        scan.window = scan.window.saturating_mul(4);
+        scan.window_size = scan.window_size.saturating_mul(4);
 
         let Some(last) = page.messages.last() else { return Ok(0) };
-        scan.reached = Some(last.timestamp);
+        scan.edge_timestamp = Some(last.timestamp);
         let filter = self.filter.clone();
         let filtering = app.work(move || {
-            let mut window = Window::default();
-            for stored in page.messages {
-                let entry = stored.entry();
-                let offset = stored.offset;
-                let timestamp = stored.timestamp;
+            let mut window = WindowResult::default();
+            for message in page.messages {
+                let entry = message.entry();
+                let offset = message.offset;
+                let timestamp = message.timestamp;
                 let records::Record { key, value, headers, .. } = entry.record();
                 let headers: Vec<_> = headers.take(HEADERS_MAX).collect();
                 let view =
                     RecordView { partition, offset, timestamp, key, value, headers: &headers };
-                let is_backward = false;
                 // The page has the order of the search and a limit of its own, so the window keeps all matches.
-                let _ = window.add(&view, &filter, usize::MAX, is_backward);
+                let _ = window.add(&view, &filter, usize::MAX, Direction::Forward);
             }
             Ok(window)
         });
@@ -215,60 +245,59 @@ impl Search {
         let window = filtering.await?;
         scanned.records += window.records;
         scanned.bytes += window.bytes;
-        scan.found = window.found;
-        Ok(window.cost)
+        scan.matches = window.matches;
+        Ok(window.memory_size)
     }
 
-    /// Reads and filters the next window of offsets in one partition, stores the matches in `scan`, and adapts the window's size. Returns
-    /// the size of the matches in memory.
-    ///
-    /// With `may_give_up`, it reads nothing if the budget is already spent.
-    async fn advance(
+    /// Reads and filters the next window of offsets in one partition, and stores up to about `matches_max` matches in `scan`. A log can only be read forwards, so a backward search takes the window at the end of the unread range. The next window is larger if this one was cheap, and else smaller. Returns the size of the matches in memory.
+    async fn read_window(
         &self,
         app: &App,
         scan: &mut PartitionScan,
-        wanted: usize,
-        may_give_up: bool,
-        scanned: &mut Scanned,
+        matches_max: usize,
+        first_fetch: FirstFetch,
+        scanned: &mut ScanStats,
     ) -> Result<usize> {
         let Range { start, end } = scan.unread.clone();
-        let is_backward = self.is_backward;
+        let direction = self.direction;
+        let is_backward = direction == Direction::Backward;
         let (start, end) = if is_backward {
-            (start.max(end - scan.window), end)
+            (start.max(end - scan.window_size), end)
         } else {
-            (start, end.min(start.saturating_add(scan.window)))
+            (start, end.min(start.saturating_add(scan.window_size)))
         };
 
-        let mut window = Window::default();
-        let mut next = start;
-        let mut fetch_bytes = i32::try_from(scan.window.min(1024) << 10).unwrap_or(i32::MAX);
-        while next < end && (is_backward || !window.is_full) {
-            if (may_give_up || next > start)
-                && self.spent(scanned.bytes + window.bytes, 0).is_some()
+        let mut window = WindowResult::default();
+        let mut next_offset = start;
+        // The first fetch asks for 1 KiB for each offset, and each further one for twice as much, up to 1 MiB.
+        let mut fetch_bytes = i32::try_from(scan.window_size.min(1024) << 10).unwrap_or(i32::MAX);
+        while next_offset < end && (is_backward || !window.is_full) {
+            if (first_fetch == FirstFetch::IfBudgetAllows || next_offset > start)
+                && self.exhausted_budget(scanned.bytes + window.bytes, 0).is_some()
             {
                 break;
             }
 
-            let mut chunk = self.source.read(scan.partition, next, fetch_bytes).await?;
+            let mut chunk = self.source.read(scan.partition, next_offset, fetch_bytes).await?;
             let filter = self.filter.clone();
-            let until = self.until;
-            let visiting = app.work(move || {
-                let turn = Deadline::after(TURN);
-                chunk.visit(end, turn.min(until), &mut |view| {
-                    window.add(view, &filter, wanted, is_backward)
+            let deadline = self.until;
+            let filtering = app.work(move || {
+                let time_slice = Deadline::after(TIME_SLICE);
+                chunk.visit(end, time_slice.min(deadline), &mut |view| {
+                    window.add(view, &filter, matches_max, direction)
                 })?;
-                window.is_slow |= turn.has_passed();
+                window.is_slow |= time_slice.has_passed();
                 Ok((window, chunk.next))
             });
-            (window, next) = visiting.await?;
+            (window, next_offset) = filtering.await?;
             fetch_bytes = (fetch_bytes * 2).min(1 << 20);
         }
 
         scanned.bytes += window.bytes;
         if !is_backward {
-            scan.unread.start = next;
-        } else if next >= end {
-            scan.unread.end = match window.found.back() {
+            scan.unread.start = next_offset;
+        } else if next_offset >= end {
+            scan.unread.end = match window.matches.back() {
                 Some(oldest) if window.is_full => oldest.offset,
                 _ => start,
             };
@@ -278,48 +307,49 @@ impl Search {
         }
 
         scanned.records += window.records;
-        scan.window = if window.bytes < WINDOW_BYTES && !window.is_full && !window.is_slow {
-            scan.window.saturating_mul(4)
+        scan.window_size = if window.bytes < WINDOW_BYTES && !window.is_full && !window.is_slow {
+            scan.window_size.saturating_mul(4)
         } else {
-            (scan.window / 2).max(1)
+            (scan.window_size / 2).max(1)
         };
-        scan.found = window.found;
-        scan.reached = window.reached.or(scan.reached);
-        Ok(window.cost)
+        scan.matches = window.matches;
+        scan.edge_timestamp = window.edge_timestamp.or(scan.edge_timestamp);
+        Ok(window.memory_size)
     }
 }
 
-impl Window {
-    /// Counts a record, and keeps it if it matches. A forward search breaks once the window is full. A backward search goes on, and drops
-    /// its oldest matches instead.
+impl WindowResult {
+    /// Counts a record, and keeps it if it matches. The result is full at `matches_max` matches, or if they take too much memory. A forward search then breaks. A backward search needs the newest matches, so it goes on and drops its oldest ones.
     fn add(
         &mut self,
         view: &RecordView<'_>,
-        filter: &Selector,
-        wanted: usize,
-        is_backward: bool,
+        filter: &DecodingFilter,
+        matches_max: usize,
+        direction: Direction,
     ) -> ControlFlow<()> {
+        let is_backward = direction == Direction::Backward;
         self.records += 1;
         // An empty record takes time too.
         self.bytes += view.size().max(8);
-        if !is_backward || self.reached.is_none() {
-            self.reached = Some(view.timestamp);
+        if !is_backward || self.edge_timestamp.is_none() {
+            self.edge_timestamp = Some(view.timestamp);
         }
 
         let Some(record) = filter.select(view) else { return ControlFlow::Continue(()) };
-        self.cost += record.cost();
+        self.memory_size += record.cost();
         if !is_backward {
-            self.found.push_back(record);
-            self.is_full = self.found.len() >= wanted || self.cost > WINDOW_BYTES;
+            self.matches.push_back(record);
+            self.is_full = self.matches.len() >= matches_max || self.memory_size > WINDOW_BYTES;
             return if self.is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) };
         }
 
-        self.found.push_front(record);
-        while (self.found.len() > wanted || (self.cost > WINDOW_BYTES && self.found.len() > 1))
-            && let Some(oldest) = self.found.pop_back()
+        self.matches.push_front(record);
+        while (self.matches.len() > matches_max
+            || (self.memory_size > WINDOW_BYTES && self.matches.len() > 1))
+            && let Some(oldest) = self.matches.pop_back()
         {
-            self.cost -= oldest.cost();
-            self.reached = Some(oldest.timestamp);
+            self.memory_size -= oldest.cost();
+            self.edge_timestamp = Some(oldest.timestamp);
             self.is_full = true;
         }
         ControlFlow::Continue(())

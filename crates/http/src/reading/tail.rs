@@ -15,12 +15,12 @@ use env::clock::{Deadline, sleep, timeout};
 use gateway::{END, Offsets};
 use records::{LeaderEpoch, Offset};
 
-use super::cursor::{self, Epochs, Origin};
-use super::fetch::{Chunk, Source};
-use super::filter::Selector;
+use super::cursor::{self, LeaderEpochs, StartPosition};
+use super::fetch::{FetchedChunk, TopicReader};
+use super::filter::DecodingFilter;
+use crate::auth;
 use crate::call::Call;
 use crate::error::{Code, Error, Result, internal};
-use crate::login;
 use crate::response::json_text;
 
 const FETCH_BYTES: i32 = 256 << 10;
@@ -30,20 +30,20 @@ const FETCH_WAIT_MS: i32 = 2000;
 const STEP_BYTES: usize = 256 << 10;
 
 /// How long one step may occupy a worker before other requests get it.
-const TURN: Duration = Duration::from_millis(100);
+const TIME_SLICE: Duration = Duration::from_millis(100);
 
 /// The pause after a failed fetch, and before each fetch of a stream with a rate.
-const PAUSE: Duration = Duration::from_millis(100);
+const FETCH_DELAY: Duration = Duration::from_millis(100);
 
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Proxies close connections that are silent for long.
-const SILENCE_MAX: Duration = Duration::from_secs(15);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
 /// With more partitions, only the last record of a step has a cursor, because the cursors would outweigh the records.
-const CURSOR_EACH_MAX: usize = 64;
+const CURSOR_PER_RECORD_PARTITIONS_MAX: usize = 64;
 
-pub(crate) enum Event {
+pub(crate) enum StreamEvent {
     Ready,
     /// In JSON.
     Record(String),
@@ -53,72 +53,80 @@ pub(crate) enum Event {
 }
 
 /// Events, each with the cursor that continues after it.
-pub(crate) type Events = Vec<(Event, Option<String>)>;
+pub(crate) type Events = Vec<(StreamEvent, Option<String>)>;
 
 /// What to follow.
-pub(crate) struct Plan {
+pub(crate) struct TailRequest {
     pub call: Call,
-    pub source: Source,
-    pub filter: Arc<Selector>,
+    #[deprecated = "RN:pub:8061616:source:reader"]
+    pub source: TopicReader,
+    pub filter: Arc<DecodingFilter>,
+    #[deprecated = "RN:pub:693377:only:only_partition"]
     pub only: Option<i32>,
     /// Records per second, beyond which the stream skips to the end.
+    #[deprecated = "RN:pub:5459169:rate:max_rate"]
     pub rate: Option<usize>,
 }
 
-type FetchOutcome = (NodeId, Offsets, Vec<Result<Chunk>>);
+/// The leader, the offsets that were requested from it, and the result for each partition.
+type FetchOutcome = (NodeId, Offsets, Vec<Result<FetchedChunk>>);
 
-pub(crate) struct Tail {
-    plan: Plan,
+/// Follows the end of a topic for one client, like `tail -f`.
+pub(crate) struct TopicTail {
+    request: TailRequest,
     positions: Offsets,
-    epochs: Epochs,
+    epochs: LeaderEpochs,
     fetches: JoinSet<FetchOutcome>,
-    asked: BTreeSet<NodeId>,
-    chunks: Vec<Chunk>,
+    leaders_in_flight: BTreeSet<NodeId>,
+    chunks: Vec<FetchedChunk>,
     /// The monotonic time at which the current second of the rate limit ends.
     second_ends_at: Duration,
     /// The records that were sent in that second.
     sent_in_second: usize,
     /// What the quota demands before the next fetch.
-    pause: Option<broker::security::Pause>,
+    quota_pause: Option<broker::security::Pause>,
 }
 
-impl Tail {
-    pub fn new(plan: Plan, positions: Offsets, epochs: Epochs) -> Tail {
-        Tail {
-            plan,
+impl TopicTail {
+    /// A tail that continues at `positions`, which were taken in the leader epochs `epochs`. It fetches nothing until it is polled.
+    pub fn new(request: TailRequest, positions: Offsets, epochs: LeaderEpochs) -> TopicTail {
+        TopicTail {
+            request,
             positions,
             epochs,
             fetches: JoinSet::new(),
-            asked: BTreeSet::new(),
+            leaders_in_flight: BTreeSet::new(),
             chunks: Vec::new(),
             second_ends_at: Duration::ZERO,
             sent_in_second: 0,
-            pause: None,
+            quota_pause: None,
         }
     }
 
     /// The event id from which a client can resume at the current positions. `None` if there is no partition.
     pub fn cursor(&self) -> Option<String> {
-        // Only recovered partitions get an epoch, so other ids keep the form that clients know.
-        let Plan { call, source, .. } = &self.plan;
-        let is_dated = |number| call.agent.last_recovery(source.topic.id, number) > 0;
-        let dated = self.epochs.iter().filter(|it| is_dated(*it.0)).map(|it| (*it.0, *it.1));
-        let text = cursor::format_dated(&self.positions, &dated.collect())?;
-        Some(cursor::with_topic_id(source.topic.id, &text))
+        // Only partitions that may have been truncated get an epoch, so other ids keep the form that clients know.
+        let TailRequest { call, source: reader, .. } = &self.request;
+        let may_be_truncated = |partition| call.agent.last_recovery(reader.topic.id, partition) > 0;
+        let epochs = self.epochs.iter().map(|(partition, epoch)| (*partition, *epoch));
+        let epochs = epochs.filter(|(partition, _)| may_be_truncated(*partition));
+        let text = cursor::format_positions_with_epochs(&self.positions, &epochs.collect())?;
+        Some(cursor::with_topic_id(reader.topic.id, &text))
     }
 
-    /// Waits for the next events.
+    /// Waits for the next events of the stream. Returns an `Idle` event if there are none for a while, because proxies close silent connections. Fails once the caller's authentication or permission has ended.
+    #[deprecated = "RN:pub:1715782:next:next_events"]
     pub async fn next(&mut self) -> Result<Events> {
-        let silence = Deadline::after(SILENCE_MAX);
-        while !silence.has_passed() {
+        let keepalive = Deadline::after(KEEPALIVE_INTERVAL);
+        while !keepalive.has_passed() {
             self.check_access().await?;
             let events = match self.chunks.pop() {
-                Some(chunk) => self.take(chunk).await?,
+                Some(chunk) => self.chunk_to_events(chunk).await?,
                 None => {
-                    let logout = self.plan.call.agent.logout().ended();
+                    let logout = self.request.call.agent.logout().ended();
                     tokio::select! {
                         fetched = self.fetch() => fetched.map(|()| Events::new())?,
-                        () = logout => return Err(self.check_access().await.err().unwrap_or_else(login::ended)),
+                        () = logout => return Err(self.check_access().await.err().unwrap_or_else(auth::authentication_ended)),
                     }
                 }
             };
@@ -126,103 +134,120 @@ impl Tail {
                 return Ok(events);
             }
         }
-        Ok(vec![(Event::Idle, self.cursor())])
+        Ok(vec![(StreamEvent::Idle, self.cursor())])
     }
 
-    /// Fails if the stream's login has ended, or its caller may no longer read the topic.
+    /// Fails if the stream's credentials are no longer valid, or its caller may no longer read the topic.
     async fn check_access(&self) -> Result<()> {
-        let call = &self.plan.call;
-        if !call.gateway().guard().is_open() {
+        let call = &self.request.call;
+        let requires_authentication = !call.gateway().guard().is_open();
+        if requires_authentication {
             call.app
-                .logins
-                .identify(call.app.gateway.guard(), &call.head.headers, call.peer)
+                .auth_cache
+                .authenticate(call.app.gateway.guard(), &call.head.headers, call.peer)
                 .await?;
         }
-        call.require(Action::Read, Resource::topic(&self.plan.source.topic.name))
+        call.require(Action::Read, Resource::topic(&self.request.source.topic.name))
     }
 
-    /// Starts a fetch at every leader that has none in flight, and waits up to a second for the first answer, whose batches it queues.
-    /// Rewinds the positions that a recovery or a recreated topic has made invalid.
+    /// Starts a fetch at every leader that has none in flight, and waits up to a second for the first response, whose batches it queues. Rewinds the positions that a log truncation or a recreated topic has made invalid.
     async fn fetch(&mut self) -> Result<()> {
-        let Plan { source, call, only, rate, .. } = &self.plan;
-        if let Some(pause) = self.pause.take() {
-            // Cancel the fetches in flight, because their answers would hold memory during the pause.
-            (self.fetches, self.asked) = Default::default();
+        let TailRequest { source: reader, call, only: only_partition, rate: max_rate, .. } =
+            &self.request;
+        if let Some(pause) = self.quota_pause.take() {
+            // Cancel the fetches in flight, because their responses would hold memory during the quota's pause.
+            (self.fetches, self.leaders_in_flight) = Default::default();
             pause.await;
         }
 
-        let topic = call.gateway().current(source.topic.id)?;
+        let topic = call.gateway().current(reader.topic.id)?;
         let mut by_leader = BTreeMap::<_, Vec<_>>::new();
-        for number in cursor::partitions(&topic, *only)? {
-            let position = self.positions.entry(number).or_insert(0);
-            let Some(partition) = topic.partition(number) else { continue };
-            let known = self.epochs.get(&number).copied().map(LeaderEpoch);
-            let epoch =
-                known.or(partition.safety.undated_epoch()).unwrap_or(partition.leader_epoch);
-            let stored = LogPosition {
+        for partition_index in cursor::partition_indexes(&topic, *only_partition)? {
+            // A partition that was added after the stream began is read from its start.
+            let position = self.positions.entry(partition_index).or_insert(0);
+            let Some(partition) = topic.partition(partition_index) else { continue };
+            let position_epoch = self.epochs.get(&partition_index).copied().map(LeaderEpoch);
+            let epoch = position_epoch
+                .or(partition.safety.undated_epoch())
+                .unwrap_or(partition.leader_epoch);
+            let unchecked = LogPosition {
                 topic: topic.id,
-                partition: number,
+                partition: partition_index,
                 epoch,
                 offset: Offset(*position),
             };
-            // The next round asks again.
-            let Ok(valid) = call.agent.validate(&topic, stored).await else { continue };
+            // The position is checked against truncation. If the leader cannot tell now, the next call tries again.
+            let Ok(valid) = call.agent.validate(&topic, unchecked).await else { continue };
             *position = valid.offset.0;
-            self.epochs.insert(number, valid.epoch.0);
+            self.epochs.insert(partition_index, valid.epoch.0);
             if let Some(leader) = topic
-                .partition(number)
-                .and_then(|it| it.leader)
-                .filter(|it| !self.asked.contains(it))
+                .partition(partition_index)
+                .and_then(|partition| partition.leader)
+                .filter(|leader| !self.leaders_in_flight.contains(leader))
             {
-                by_leader.entry(leader).or_default().push((number, *position));
+                by_leader.entry(leader).or_default().push((partition_index, *position));
             }
         }
 
-        cursor::check_count(self.positions.len())?;
-        for (leader, mut from) in by_leader {
+        cursor::check_partition_count(self.positions.len())?;
+        for (leader, mut fetch_offsets) in by_leader {
             // The first partitions may use up the fetch, so start at a random one.
-            let first = call.gateway().env().random.next_u64() as usize % from.len();
-            from.rotate_left(first);
-            self.asked.insert(leader);
-            self.fetches.spawn(ask(source.clone(), leader, from, rate.is_some()));
+            let first = call.gateway().env().random.next_u64() as usize % fetch_offsets.len();
+            fetch_offsets.rotate_left(first);
+            self.leaders_in_flight.insert(leader);
+            let initial_delay = max_rate.map(|_| FETCH_DELAY);
+            self.fetches.spawn(fetch_from_leader(
+                reader.clone(),
+                leader,
+                fetch_offsets,
+                initial_delay,
+            ));
         }
 
         let Some(joined) = timeout(SECOND, self.fetches.join_next()).await else { return Ok(()) };
-        let Some((leader, from, chunks)) = joined.transpose().map_err(internal)? else {
-            sleep(PAUSE).await;
+        // No fetch is in flight if no partition has a leader and a valid position.
+        let Some((leader, fetch_offsets, chunks)) = joined.transpose().map_err(internal)? else {
+            sleep(FETCH_DELAY).await;
             return Ok(());
         };
 
-        self.asked.remove(&leader);
-        let mut refusal = None;
+        self.leaders_in_flight.remove(&leader);
+        let mut offset_error = None;
         for chunk in chunks {
             match chunk {
                 // The position has moved meanwhile, by a skip or through a newer leader.
-                Ok(chunk) if from.get(&chunk.partition) != self.positions.get(&chunk.partition) => {
-                }
-                // The fetch may have read later records at an offset from before a recovery.
-                Ok(Chunk { partition, .. })
+                Ok(chunk)
+                    if fetch_offsets.get(&chunk.partition)
+                        != self.positions.get(&chunk.partition) => {}
+                // The fetch may have read later records at an offset from before a truncation.
+                Ok(FetchedChunk { partition, .. })
                     if call.agent.last_recovery(topic.id, partition)
                         > self.epochs.get(&partition).copied().unwrap_or(0) => {}
                 Ok(chunk) if chunk.bytes.is_empty() => {
                     self.positions.extend([(chunk.partition, chunk.next)]);
                 }
                 Ok(chunk) => self.chunks.push(chunk),
+                // The next call fetches again.
                 Err(error) if error.code == Code::Unavailable => {}
-                Err(error) if error.code == Code::Invalid => refusal = Some(error),
+                Err(error) if error.code == Code::Invalid => offset_error = Some(error),
                 Err(error) => return Err(error),
             }
         }
 
-        if let Some(error) = refusal {
+        // An offset was out of range. That is no failure if a position is past its partition's end.
+        if let Some(error) = offset_error {
             let mut is_explained = false;
-            for (number, end) in source.ends(&Vec::from_iter(from.keys().copied())).await? {
-                let Some(position) = self.positions.get_mut(&number).filter(|it| **it > end) else {
+            for (partition_index, end) in
+                reader.ends(&Vec::from_iter(fetch_offsets.keys().copied())).await?
+            {
+                let Some(position) =
+                    self.positions.get_mut(&partition_index).filter(|position| **position > end)
+                else {
                     continue;
                 };
-                // Without a recovery, the position is that of an earlier topic with this name.
-                if call.agent.last_recovery(topic.id, number)
-                    <= self.epochs.get(&number).copied().unwrap_or(0)
+                // Without a truncation, the position is that of an earlier topic with this name. After one, the next call corrects it.
+                if call.agent.last_recovery(topic.id, partition_index)
+                    <= self.epochs.get(&partition_index).copied().unwrap_or(0)
                 {
                     *position = 0;
                 }
@@ -233,38 +258,38 @@ impl Tail {
             }
         }
 
-        self.pause = call
+        self.quota_pause = call
             .agent
-            .pause_for(QuotaKind::Fetch, self.chunks.iter().map(|it| it.bytes.len()).sum());
+            .pause_for(QuotaKind::Fetch, self.chunks.iter().map(|chunk| chunk.bytes.len()).sum());
         Ok(())
     }
 
     /// Turns the matching records of a fetched chunk into events, and advances the position. Requeues the chunk if records remain. If the
     /// stream's rate is used up, waits for the next second and skips to the end instead.
-    async fn take(&mut self, mut chunk: Chunk) -> Result<Events> {
-        let now = self.plan.call.gateway().env().clock.monotonic();
+    async fn chunk_to_events(&mut self, mut chunk: FetchedChunk) -> Result<Events> {
+        let now = self.request.call.gateway().env().clock.monotonic();
         if now >= self.second_ends_at {
             self.second_ends_at = now + SECOND;
             self.sent_in_second = 0;
         }
 
-        let allowed =
-            self.plan.rate.map_or(usize::MAX, |rate| rate.saturating_sub(self.sent_in_second));
-        if allowed == 0 {
+        let records_max =
+            self.request.rate.map_or(usize::MAX, |rate| rate.saturating_sub(self.sent_in_second));
+        if records_max == 0 {
             sleep(self.second_ends_at - now).await;
-            return self.skip().await;
+            return self.skip_to_end().await;
         }
 
-        let filter = self.plan.filter.clone();
-        let visiting = self.plan.call.app.work(move || {
+        let filter = self.request.filter.clone();
+        let filtering = self.request.call.app.work(move || {
             let mut records = Vec::new();
-            let mut cost = 0;
-            let has_more = chunk.visit(i64::MAX, Deadline::after(TURN), &mut |view| {
+            let mut memory_size = 0;
+            let has_more = chunk.visit(i64::MAX, Deadline::after(TIME_SLICE), &mut |view| {
                 if let Some(record) = filter.select(view) {
-                    cost += record.cost();
+                    memory_size += record.cost();
                     records.push((record.partition, record.offset, json_text(&record)));
                 }
-                if records.len() < allowed && cost < STEP_BYTES {
+                if records.len() < records_max && memory_size < STEP_BYTES {
                     ControlFlow::Continue(())
                 } else {
                     ControlFlow::Break(())
@@ -273,14 +298,17 @@ impl Tail {
             Ok((chunk, records, has_more))
         });
 
-        let (chunk, records, has_more) = visiting.await?;
+        let (chunk, records, has_more) = filtering.await?;
         let count = records.len();
         let mut events = Events::new();
         self.sent_in_second += count;
         for (partition, offset, record) in records {
             self.positions.insert(partition, offset + 1);
-            let has_cursor = self.positions.len() <= CURSOR_EACH_MAX || events.len() + 1 == count;
-            events.push((Event::Record(record), if has_cursor { self.cursor() } else { None }));
+            // With many partitions, a cursor for each record would outweigh the records.
+            let has_cursor = self.positions.len() <= CURSOR_PER_RECORD_PARTITIONS_MAX
+                || events.len() + 1 == count;
+            events
+                .push((StreamEvent::Record(record), if has_cursor { self.cursor() } else { None }));
         }
 
         self.positions.insert(chunk.partition, chunk.next);
@@ -291,44 +319,53 @@ impl Tail {
     }
 
     /// Moves all positions to the ends of their partitions. Returns a `Skipped` event if that passes over any offsets.
-    async fn skip(&mut self) -> Result<Events> {
+    async fn skip_to_end(&mut self) -> Result<Events> {
         let partitions: Vec<_> = self.positions.keys().copied().collect();
-        let ends = self.plan.source.locate(&partitions, Origin::Lookup(END)).await?;
-        let skipped: i64 =
-            ends.values().zip(self.positions.values()).map(|(end, at)| (end - at).max(0)).sum();
+        let ends = self.request.source.locate(&partitions, StartPosition::Timestamp(END)).await?;
+        let skipped: i64 = ends
+            .values()
+            .zip(self.positions.values())
+            .map(|(end, position)| (end - position).max(0))
+            .sum();
         self.positions = ends;
         self.chunks = Vec::new();
-        Ok((skipped > 0).then(|| (Event::Skipped(skipped), self.cursor())).into_iter().collect())
+        Ok((skipped > 0)
+            .then(|| (StreamEvent::Skipped(skipped), self.cursor()))
+            .into_iter()
+            .collect())
     }
 }
 
-/// Fetches from one leader for a stream, and reserves memory for the batches. Fetches again if there was no memory for them. With
-/// `is_paced`, pauses first.
-async fn ask(
-    source: Source,
+/// Fetches from one leader for a stream, after `initial_delay`, and reserves memory for the batches. If the node has no memory for them, drops them, waits for memory and fetches again. Returns the leader and the requested offsets with the results.
+async fn fetch_from_leader(
+    reader: TopicReader,
     leader: NodeId,
-    from: Vec<(i32, i64)>,
-    is_paced: bool,
+    fetch_offsets: Vec<(i32, i64)>,
+    initial_delay: Option<Duration>,
 ) -> FetchOutcome {
-    if is_paced {
-        sleep(PAUSE).await;
+    if let Some(delay) = initial_delay {
+        sleep(delay).await;
     }
 
-    let mut room = source.agent.room(&source.topic.name);
+    let mut reservation = reader.agent.room(&reader.topic.name);
     let chunks = loop {
-        let fetched = source.fetch(leader, &from, FETCH_BYTES, FETCH_WAIT_MS).await;
+        let fetched = reader.fetch(leader, &fetch_offsets, FETCH_BYTES, FETCH_WAIT_MS).await;
         let mut chunks = fetched.unwrap_or_else(|error| vec![Err(error)]);
-        let filled = chunks.iter_mut().flatten().filter(|it| !it.bytes.is_empty());
-        if room.keep(&mut Vec::from_iter(filled.rev()), |it| &mut it.bytes) {
+        let non_empty = chunks.iter_mut().flatten().filter(|chunk| !chunk.bytes.is_empty());
+        let is_reserved =
+            reservation.keep(&mut Vec::from_iter(non_empty.rev()), |chunk| &mut chunk.bytes);
+        if is_reserved {
             break chunks;
         }
         drop(chunks);
-        room.turn().await;
+        reservation.turn().await;
     };
 
-    // A failure is answered at once, and asking again at once would spin.
-    if chunks.iter().flatten().all(|it| it.bytes.is_empty()) && chunks.iter().any(Result::is_err) {
-        sleep(PAUSE).await;
+    // A failure returns at once, and fetching again at once would spin.
+    if chunks.iter().flatten().all(|chunk| chunk.bytes.is_empty())
+        && chunks.iter().any(Result::is_err)
+    {
+        sleep(FETCH_DELAY).await;
     }
-    (leader, from.into_iter().collect(), chunks)
+    (leader, fetch_offsets.into_iter().collect(), chunks)
 }

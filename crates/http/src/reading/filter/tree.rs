@@ -21,7 +21,7 @@ pub(crate) enum Filter {
     Not(Box<Filter>),
     /// Lower-case text in any part of the record.
     Anywhere(String),
-    Test(Field, Test),
+    Test(Field, Predicate),
     /// A topic, and the id of a message in it.
     Id(Arc<str>, String),
     /// The record's key, or one of the keys of a RocketMQ message.
@@ -30,21 +30,21 @@ pub(crate) enum Filter {
 
 pub(crate) enum Field {
     /// With a path into its JSON, or with an empty one for all its bytes.
-    Key(Vec<Step>),
-    Value(Vec<Step>),
+    Key(Vec<PathStep>),
+    Value(Vec<PathStep>),
     Header(String),
     Number(fn(&RecordView<'_>) -> i64),
     Timestamp,
 }
 
-pub(crate) enum Step {
-    /// The name of a field, or the number of an element.
-    One(String),
+pub(crate) enum PathStep {
+    /// The name of a field, or the index of an element.
+    Child(String),
     /// Any field or element.
-    Any,
+    Wildcard,
 }
 
-pub(crate) enum Test {
+pub(crate) enum Predicate {
     Exists,
     Contains(String),
     Matches(Regex),
@@ -60,21 +60,25 @@ impl Filter {
         Filter::All(key.map(Filter::MessageKey).into_iter().chain([self]).collect())
     }
 
-    /// Whether a schema can change what matches.
-    pub(super) fn reads_decoded(&self) -> bool {
+    /// Whether decoding a record by its schemas can change whether this filter matches.
+    pub(super) fn depends_on_schema(&self) -> bool {
         match self {
-            Filter::All(all) | Filter::Any(all) => all.iter().any(Filter::reads_decoded),
-            Filter::Not(filter) => filter.reads_decoded(),
+            Filter::All(filters) | Filter::Any(filters) => {
+                filters.iter().any(Filter::depends_on_schema)
+            }
+            Filter::Not(filter) => filter.depends_on_schema(),
             Filter::Anywhere(_) | Filter::Test(Field::Key(_) | Field::Value(_), _) => true,
             Filter::Test(..) | Filter::Id(..) | Filter::MessageKey(_) => false,
         }
     }
 
-    /// Whether a record matches. A test of a key or value passes if its bytes do, or its decoded JSON.
+    /// Whether a record matches. A test of a key or value passes if its bytes do, or the JSON that its schema has decoded.
     pub fn matches(&self, record: &RecordView<'_>, decoded: &Decoded) -> bool {
         match self {
-            Filter::All(all) => all.iter().all(|it| it.matches(record, decoded)),
-            Filter::Any(any) => any.iter().any(|it| it.matches(record, decoded)),
+            Filter::All(filters) => filters.iter().all(|filter| filter.matches(record, decoded)),
+            Filter::Any(alternatives) => {
+                alternatives.iter().any(|filter| filter.matches(record, decoded))
+            }
             Filter::Not(filter) => !filter.matches(record, decoded),
             Filter::Anywhere(text) => {
                 let has_text = |part: &[u8]| {
@@ -84,7 +88,8 @@ impl Filter {
                         String::from_utf8_lossy(part).to_lowercase().contains(text)
                     }
                 };
-                let texts = [&decoded.key, &decoded.value].map(|it| Part::text(it.as_ref()));
+                let texts =
+                    [&decoded.key, &decoded.value].map(|payload| Part::json_text(payload.as_ref()));
                 record
                     .parts()
                     .chain(texts.into_iter().flatten().map(str::as_bytes))
@@ -94,19 +99,24 @@ impl Filter {
                 field.passes(record, test) || field.passes_decoded(decoded, test)
             }
             Filter::MessageKey(key) => {
-                let named = record.headers.iter().filter(|it| it.0 == KEY_HEADER.as_bytes());
-                named.map(|it| it.1).chain([record.key]).any(|it| it == Some(key.as_bytes()))
+                // A RocketMQ message has its keys in headers.
+                let key_headers =
+                    record.headers.iter().filter(|(name, _)| *name == KEY_HEADER.as_bytes());
+                let mut keys = key_headers.map(|(_, value)| *value).chain([record.key]);
+                keys.any(|candidate| candidate == Some(key.as_bytes()))
             }
             Filter::Id(topic, id) => {
-                let named = record.headers.iter().filter(|it| it.0 == ID_HEADER.as_bytes());
-                match named.filter_map(|it| str::from_utf8(it.1?).ok()).next_back() {
-                    Some(own) => own == id,
+                let header_texts = |header: &'static str| {
+                    let headers =
+                        record.headers.iter().filter(move |(name, _)| *name == header.as_bytes());
+                    headers.filter_map(|(_, value)| str::from_utf8((*value)?).ok())
+                };
+                match header_texts(ID_HEADER).next_back() {
+                    Some(explicit_id) => explicit_id == id,
+                    // Without an id of its own, a message has one that is derived from its position. A copy keeps that of its original in a header.
                     None => {
                         let id = without_checksum(id);
-                        let first = record.headers.iter().filter(|it| it.0 == FIRST_ID.as_bytes());
-                        first
-                            .filter_map(|it| str::from_utf8(it.1?).ok())
-                            .any(|it| without_checksum(it) == id)
+                        header_texts(FIRST_ID).any(|first_id| without_checksum(first_id) == id)
                             || derived_id(topic, record.partition, record.offset, record.timestamp)
                                 == id
                     }
@@ -116,28 +126,31 @@ impl Filter {
     }
 }
 
+/// Whether `bytes` pass `test` as they are, or with their JSON escapes resolved.
 fn as_written_or_unescaped(bytes: &[u8], test: impl Fn(&[u8]) -> bool) -> bool {
-    test(bytes) || forms::json::unescaped(bytes).is_some_and(|it| test(&it))
+    test(bytes) || forms::json::unescaped(bytes).is_some_and(|unescaped| test(&unescaped))
 }
 
 impl Field {
-    fn passes_decoded(&self, decoded: &Decoded, test: &Test) -> bool {
-        let (part, path) = match self {
+    /// Whether this field passes `test` in the JSON that a schema has decoded. Only a key or a value can.
+    fn passes_decoded(&self, decoded: &Decoded, test: &Predicate) -> bool {
+        let (payload, path) = match self {
             Field::Key(path) => (&decoded.key, path),
             Field::Value(path) => (&decoded.value, path),
             _ => return false,
         };
-        Part::text(part.as_ref()).is_some_and(|json| passes_at(json, path, test))
+        Part::json_text(payload.as_ref()).is_some_and(|json| passes_at_path(json, path, test))
     }
 
     /// Whether this field of the raw record passes `test`. A field that is missing or null passes no test.
-    fn passes(&self, record: &RecordView<'_>, test: &Test) -> bool {
+    fn passes(&self, record: &RecordView<'_>, test: &Predicate) -> bool {
         let (bytes, path) = match self {
             Field::Key(path) => (record.key, &path[..]),
             Field::Value(path) => (record.value, &path[..]),
             Field::Header(name) => {
-                let last = record.headers.iter().rfind(|it| it.0 == name.as_bytes());
-                (last.and_then(|it| it.1), &[][..])
+                let last_header =
+                    record.headers.iter().rfind(|(header, _)| *header == name.as_bytes());
+                (last_header.and_then(|(_, value)| *value), &[][..])
             }
             Field::Number(read) => return test.passes(read(record).to_string().as_bytes()),
             Field::Timestamp => return test.passes(record.timestamp.to_string().as_bytes()),
@@ -145,68 +158,76 @@ impl Field {
         bytes.is_some_and(|bytes| match path {
             [] => test.passes(bytes),
             _ if bytes.len() > JSON_BYTES_MAX => false,
-            _ => std::str::from_utf8(bytes).is_ok_and(|it| passes_at(it.trim_start(), path, test)),
+            _ => std::str::from_utf8(bytes)
+                .is_ok_and(|json| passes_at_path(json.trim_start(), path, test)),
         })
     }
 }
 
 /// Whether any value at `path` in `json` passes `test`. Tests the content of a JSON string, or the text of any other value.
-fn passes_at(json: &str, path: &[Step], test: &Test) -> bool {
+fn passes_at_path(json: &str, path: &[PathStep], test: &Predicate) -> bool {
     let Some((step, rest)) = path.split_first() else {
         return match json {
             "null" => false,
             _ if json.starts_with('"') => {
-                serde_json::from_str::<String>(json).is_ok_and(|it| test.passes(it.as_bytes()))
+                serde_json::from_str::<String>(json).is_ok_and(|text| test.passes(text.as_bytes()))
             }
             _ => test.passes(json.as_bytes()),
         };
     };
-    step.take(json).unwrap_or_default().iter().any(|inner| passes_at(inner.get(), rest, test))
+    step.select_children(json)
+        .unwrap_or_default()
+        .iter()
+        .any(|inner| passes_at_path(inner.get(), rest, test))
 }
 
-impl Step {
+impl PathStep {
     /// The children of a JSON array or object that this step selects. `None` if there is no such child, or the text is neither.
-    pub(super) fn take<'a>(&self, json: &'a str) -> Option<Vec<&'a RawValue>> {
+    pub(super) fn select_children<'a>(&self, json: &'a str) -> Option<Vec<&'a RawValue>> {
         let list = || serde_json::from_str::<Vec<_>>(json).ok();
         let object = || serde_json::from_str::<BTreeMap<String, _>>(json).ok();
         match (self, json.starts_with('[')) {
-            (Step::Any, true) => list(),
-            (Step::Any, false) => Some(object()?.into_values().collect()),
-            (Step::One(at), true) => Some(vec![*list()?.get(at.parse::<usize>().ok()?)?]),
-            (Step::One(name), false) => Some(vec![object()?.remove(name)?]),
+            (PathStep::Wildcard, true) => list(),
+            (PathStep::Wildcard, false) => Some(object()?.into_values().collect()),
+            (PathStep::Child(index), true) => {
+                Some(vec![*list()?.get(index.parse::<usize>().ok()?)?])
+            }
+            (PathStep::Child(name), false) => Some(vec![object()?.remove(name)?]),
         }
     }
 }
 
-impl Test {
-    /// Whether the bytes of a field pass this test.
-    fn passes(&self, found: &[u8]) -> bool {
+impl Predicate {
+    /// Whether the bytes of a field pass this test. In a comparison, `accepts` tells which orderings satisfy the operator.
+    fn passes(&self, field: &[u8]) -> bool {
         match self {
-            Test::Exists => true,
-            Test::Contains(text) => {
-                as_written_or_unescaped(found, |it| memmem::find(it, text.as_bytes()).is_some())
+            Predicate::Exists => true,
+            Predicate::Contains(text) => as_written_or_unescaped(field, |bytes| {
+                memmem::find(bytes, text.as_bytes()).is_some()
+            }),
+            Predicate::Matches(pattern) => as_written_or_unescaped(field, |bytes| {
+                pattern.is_match(&String::from_utf8_lossy(bytes))
+            }),
+            Predicate::Text(accepts, text) => accepts(field.cmp(text.as_bytes())),
+            Predicate::Number(accepts, number) => {
+                compare_numbers(field, number).is_some_and(accepts)
             }
-            Test::Matches(pattern) => {
-                as_written_or_unescaped(found, |it| pattern.is_match(&String::from_utf8_lossy(it)))
-            }
-            Test::Text(holds, text) => holds(found.cmp(text.as_bytes())),
-            Test::Number(holds, number) => compare_numbers(found, number).is_some_and(holds),
-            Test::Time(holds, ms, text) => {
-                let as_text = || Some(found.cmp(text.as_ref()?.as_bytes()));
-                time_of(found).map(|it| it.cmp(ms)).or_else(as_text).is_some_and(holds)
+            Predicate::Time(accepts, ms, text) => {
+                let as_text = || Some(field.cmp(text.as_ref()?.as_bytes()));
+                parse_time(field).map(|time| time.cmp(ms)).or_else(as_text).is_some_and(accepts)
             }
         }
     }
 }
 
-/// A date, or seconds or milliseconds since 1970.
-fn time_of(found: &[u8]) -> Option<i64> {
-    let text = std::str::from_utf8(found).ok()?;
-    let whole = text.split_once('.').map_or(text, |it| it.0);
-    whole.parse().map_or_else(|_| forms::time::of_date(text), forms::time::of_either_unit)
+/// Parses a field as a time in milliseconds since 1970. It may be a date, or a number of seconds or milliseconds.
+fn parse_time(field: &[u8]) -> Option<i64> {
+    let text = std::str::from_utf8(field).ok()?;
+    let integer_part = text.split_once('.').map_or(text, |(integer, _)| integer);
+    integer_part.parse().map_or_else(|_| forms::time::of_date(text), forms::time::of_either_unit)
 }
 
-/// Compares whole numbers exactly, since ids often have more digits than a float keeps.
+/// Compares two decimal numbers. Integers are compared exactly, since ids often have more digits than a float keeps. `None` if one is no number.
 fn compare_numbers(left: &[u8], right: &str) -> Option<Ordering> {
     let left = std::str::from_utf8(left).ok()?.trim();
     match (left.parse::<i128>(), right.parse::<i128>()) {
