@@ -3,10 +3,10 @@
 pub mod accounts;
 pub mod activity;
 mod consuming;
+mod dead_letter_queues;
 pub mod definitions;
 mod export;
 pub mod import;
-mod letter_queues;
 pub(crate) mod parameters;
 pub mod policies;
 pub mod publishing;
@@ -14,7 +14,7 @@ pub mod request;
 #[cfg(feature = "http")]
 pub(crate) mod routes;
 
-use self::letter_queues::Content;
+use self::dead_letter_queues::DeadLetterContent;
 use crate::agent::AmqpAgent;
 use broker::TopicImage;
 use broker::queues::SHARE_STATE_TOPIC;
@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::access::{Action, Resource};
-use broker::topology::{Name, Queue, Target, TopologyRequest};
+use broker::topology::{Name, Queue, Target, Topology, TopologyRequest};
 use env::clock::timeout;
 use futures_util::{StreamExt, stream};
 use gateway::Result;
@@ -33,13 +33,14 @@ use serde::{Deserialize, Serialize};
 use self::definitions::{BindingDefinition, ExchangeDefinition, QueueDefinition};
 use crate::driver::rpc::{Depth, QueueRequest};
 use crate::naming::topic_of;
-use crate::permissions::Protected;
-use crate::session::connection::HostConnection;
+use crate::permissions::AclTarget;
+use crate::session::connection::{ConnectionKind, DeleteConditions, HostConnection};
 
-/// The most queues in one answer. It also bounds how many queues are counted concurrently.
+/// The most queues in one response. It also bounds how many queues are counted concurrently.
+#[deprecated = "RN:pub:2654453:LISTED_MAX:LISTED_QUEUES_MAX"]
 pub const LISTED_MAX: usize = 500;
-/// How long a list waits for the leader of a queue.
-const COUNT_WAIT: Duration = Duration::from_secs(3);
+/// How long a listing waits for the leader of a queue.
+const QUEUE_STATS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A queue with its current state.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -61,200 +62,219 @@ pub struct QueueView {
 }
 
 /// Parses a virtual host's default queue type, and returns whether it is `quorum`.
-pub(crate) fn is_quorum(default_type: &str) -> Result<bool> {
-    let is_known = ["classic", "quorum", "undefined"].contains(&default_type);
-    gateway::Kind::Invalid.unless(is_known, "the default type of queues is classic or quorum")?;
+pub(crate) fn parse_is_quorum(default_type: &str) -> Result<bool> {
+    let is_valid = ["classic", "quorum", "undefined"].contains(&default_type);
+    gateway::Kind::Invalid.unless(is_valid, "the default type of queues is classic or quorum")?;
     Ok(default_type == "quorum")
 }
 
-pub(crate) fn type_name(is_quorum: bool) -> &'static str {
-    if is_quorum { "quorum" } else { "classic" }
+/// Returns the name of the type that a virtual host gives to new queues which specify none.
+pub(crate) fn default_queue_type_name(topology: &Topology, vhost: &str) -> &'static str {
+    if topology.has_quorum_default(vhost) { "quorum" } else { "classic" }
 }
 
 /// The lists leave out the virtual hosts, exchanges, bindings and queues that the caller may not describe.
 impl AmqpAgent {
     /// Opens a connection to a virtual host for an operator's request.
-    pub(crate) fn operate(&self, host: &str) -> Result<HostConnection> {
-        let is_operator = true;
-        self.clone().connect_as(host, is_operator)
+    pub(crate) fn connect_as_operator(&self, vhost: &str) -> Result<HostConnection> {
+        self.clone().connect_as(vhost, ConnectionKind::Operator)
     }
 
-    pub(crate) fn sees_queue(&self, host: &str, name: &str) -> bool {
-        self.may_use(Action::Describe, &Protected::queue(host, name))
+    pub(crate) fn can_describe_queue(&self, vhost: &str, name: &str) -> bool {
+        self.is_allowed_on(Action::Describe, &AclTarget::queue(vhost, name))
     }
 
-    pub(crate) fn sees_exchange(&self, host: &str, name: &str) -> bool {
-        self.may_use(Action::Describe, &Protected::exchange(host, name))
+    pub(crate) fn can_describe_exchange(&self, vhost: &str, name: &str) -> bool {
+        self.is_allowed_on(Action::Describe, &AclTarget::exchange(vhost, name))
     }
 
-    pub(crate) fn require_host(&self, host: Option<&str>) -> Result<()> {
-        let exists = host.is_none_or(|it| self.gateway().image().topology().has_host(it));
+    /// Fails if `vhost` names a virtual host that does not exist. `None` stands for all virtual hosts, and passes.
+    pub(crate) fn require_vhost_exists(&self, vhost: Option<&str>) -> Result<()> {
+        let exists = vhost.is_none_or(|name| self.gateway().image().topology().has_host(name));
         gateway::Kind::NotFound
-            .unless(exists, format_args!("vhost {} not found", host.unwrap_or_default()))
+            .unless(exists, format_args!("vhost {} not found", vhost.unwrap_or_default()))
     }
 
-    /// The virtual hosts.
+    /// Lists the virtual hosts that the caller may describe.
     #[must_use]
+    #[deprecated = "RN:pub:1305820:hosts:list_vhosts"]
     pub fn hosts(&self) -> Vec<Arc<str>> {
         let image = self.gateway().image();
-        let sees_all = self.may(Action::Describe, Resource::CLUSTER);
+        let can_describe_cluster = self.may(Action::Describe, Resource::CLUSTER);
+        // The default exchange, whose name is empty, stands for its virtual host in ACLs.
         image
             .topology()
             .hosts()
-            .filter(|it| sees_all || self.sees_exchange(it, ""))
+            .filter(|name| can_describe_cluster || self.can_describe_exchange(name, ""))
             .cloned()
             .collect()
     }
 
-    /// Adds a virtual host. Returns whether it is new.
-    pub async fn add_host(&self, host: &str) -> Result<bool> {
-        if self.gateway().image().topology().has_host(host) {
+    /// Adds a virtual host. Returns false if it exists already, in which case the caller needs no permission.
+    #[deprecated = "RN:pub:6327860:add_host:add_vhost"]
+    pub async fn add_host(&self, vhost: &str) -> Result<bool> {
+        if self.gateway().image().topology().has_host(vhost) {
             return Ok(false);
         }
         self.require(Action::Alter, Resource::CLUSTER)?;
         self.audit(
             "AddVirtualHost",
-            host,
-            self.routing.change_topology(TopologyRequest::AddHost(host.into())).await,
+            vhost,
+            self.queue_manager.change_topology(TopologyRequest::AddHost(vhost.into())).await,
         )
     }
 
-    /// Sets the type of a virtual host's new queues that name none. Returns whether that is a change.
-    pub async fn set_default_type(&self, host: &str, kind: &str) -> Result<bool> {
+    /// Sets the type that a virtual host gives to new queues which specify none. Returns whether the setting has changed.
+    #[deprecated = "RN:pub:9090526:set_default_type:set_default_queue_type"]
+    pub async fn set_default_type(&self, vhost: &str, queue_type: &str) -> Result<bool> {
         self.require(Action::Alter, Resource::CLUSTER)?;
-        let requested = TopologyRequest::SetQuorumDefault(host.into(), is_quorum(kind)?);
-        if !self.gateway().image().topology().is_changed_by(&requested)? {
+        let request = TopologyRequest::SetQuorumDefault(vhost.into(), parse_is_quorum(queue_type)?);
+        if !self.gateway().image().topology().is_changed_by(&request)? {
             return Ok(false);
         }
         self.audit(
             "SetDefaultQueueType",
-            &format!("{host}: {kind}"),
-            self.routing.change_topology(requested).await,
+            &format!("{vhost}: {queue_type}"),
+            self.queue_manager.change_topology(request).await,
         )
     }
 
-    /// Deletes a virtual host that has no queues, with its exchanges.
-    pub async fn delete_host(&self, host: &str) -> Result<bool> {
+    /// Deletes a virtual host that has no queues, with its exchanges. Returns whether the topology has changed.
+    #[deprecated = "RN:pub:9049026:delete_host:delete_vhost"]
+    pub async fn delete_host(&self, vhost: &str) -> Result<bool> {
         self.require(Action::Alter, Resource::CLUSTER)?;
-        self.require_host(Some(host))?;
+        self.require_vhost_exists(Some(vhost))?;
         self.audit(
             "DeleteVirtualHost",
-            host,
-            self.routing.change_topology(TopologyRequest::DeleteHost(host.into())).await,
+            vhost,
+            self.queue_manager.change_topology(TopologyRequest::DeleteHost(vhost.into())).await,
         )
     }
 
-    /// The exchanges of a virtual host, or of all.
-    pub fn exchanges(&self, host: Option<&str>) -> Result<Vec<ExchangeDefinition>> {
-        self.require_host(host)?;
+    /// Lists the exchanges that the caller may describe, in one virtual host or (with `None`) in all.
+    #[deprecated = "RN:pub:5406594:exchanges:list_exchanges"]
+    pub fn exchanges(&self, vhost: Option<&str>) -> Result<Vec<ExchangeDefinition>> {
+        self.require_vhost_exists(vhost)?;
         let image = self.gateway().image();
-        let is_shown = |it: &Name| {
-            host.is_none_or(|host| *it.host == *host) && self.sees_exchange(&it.host, &it.local)
+        let is_visible = |name: &Name| {
+            vhost.is_none_or(|vhost| *name.host == *vhost)
+                && self.can_describe_exchange(&name.host, &name.local)
         };
         Ok(image
             .topology()
             .exchanges()
-            .filter(|it| is_shown(&it.name))
-            .map(|it| (&**it).into())
+            .filter(|exchange| is_visible(&exchange.name))
+            .map(|exchange| (&**exchange).into())
             .collect())
     }
 
-    /// The bindings of a virtual host, or of all.
-    pub fn bindings(&self, host: Option<&str>) -> Result<Vec<BindingDefinition>> {
-        self.require_host(host)?;
+    /// Lists the bindings whose source and destination the caller may describe, in one virtual host or (with `None`) in all.
+    #[deprecated = "RN:pub:9956034:bindings:list_bindings"]
+    pub fn bindings(&self, vhost: Option<&str>) -> Result<Vec<BindingDefinition>> {
+        self.require_vhost_exists(vhost)?;
         let image = self.gateway().image();
         let bindings = image
             .topology()
             .bindings()
-            .filter(|it| host.is_none_or(|host| *it.source.host == *host));
-        let shown = bindings.filter(|it| {
-            self.sees_exchange(&it.source.host, &it.source.local)
-                && match &it.target {
-                    Target::Queue(name) => self.sees_queue(&it.source.host, name),
-                    Target::Exchange(name) => self.sees_exchange(&it.source.host, name),
+            .filter(|binding| vhost.is_none_or(|vhost| *binding.source.host == *vhost));
+        let visible_bindings = bindings.filter(|binding| {
+            self.can_describe_exchange(&binding.source.host, &binding.source.local)
+                && match &binding.target {
+                    Target::Queue(name) => self.can_describe_queue(&binding.source.host, name),
+                    Target::Exchange(name) => {
+                        self.can_describe_exchange(&binding.source.host, name)
+                    }
                 }
         });
-        Ok(shown.map(|it| (&**it).into()).collect())
+        Ok(visible_bindings.map(|binding| (&**binding).into()).collect())
     }
 
-    /// Lists up to `count` queues whose names begin with `prefix`. `after` is the cursor: a virtual host and a queue name, which are
-    /// exclusive.
+    /// Lists up to `count` queues that the caller may describe and whose names begin with `prefix`, with their message counts. `after` is the paging cursor: the virtual host and the name of the last queue on the previous page.
+    #[deprecated = "RN:pub:9367344:queues:list_queues"]
     pub async fn queues(
         &self,
-        host: Option<&str>,
+        vhost: Option<&str>,
         prefix: &str,
         after: (&str, &str),
         count: usize,
     ) -> Result<Vec<QueueView>> {
-        self.require_host(host)?;
-        let is_shown = |Name { host: its, local }: &Name| {
-            host.is_none_or(|host| **its == *host)
-                && local.starts_with(prefix)
-                && (&**its, &**local) > after
-                && self.sees_queue(its, local)
+        self.require_vhost_exists(vhost)?;
+        let is_listed = |Name { host: queue_vhost, local: queue_name }: &Name| {
+            vhost.is_none_or(|vhost| **queue_vhost == *vhost)
+                && queue_name.starts_with(prefix)
+                && (&**queue_vhost, &**queue_name) > after
+                && self.can_describe_queue(queue_vhost, queue_name)
         };
 
         let image = self.gateway().image();
-        let shown = image
+        let page = image
             .topology()
             .queues()
-            .filter(|it| is_shown(&it.declared.name))
+            .filter(|queue| is_listed(&queue.declared.name))
+            // One more than a full page tells the caller that another page follows.
             .take(count.min(LISTED_MAX + 1));
-        let viewing: Vec<_> = shown.map(|it| self.view(it.clone())).collect();
-        Ok(stream::iter(viewing).buffered(LISTED_MAX + 1).collect().await)
+        let pending_views: Vec<_> =
+            page.map(|queue| self.build_queue_view(queue.clone())).collect();
+        Ok(stream::iter(pending_views).buffered(LISTED_MAX + 1).collect().await)
     }
 
-    /// One queue.
-    pub async fn queue(&self, host: &str, name: &str) -> Result<QueueView> {
-        let queue = self.operate(host)?.queue(name, Action::Describe)?;
-        Ok(self.view(queue).await)
+    /// Describes one queue with its message counts, if the caller has permission.
+    #[deprecated = "RN:pub:2738827:queue:describe_queue"]
+    pub async fn queue(&self, vhost: &str, name: &str) -> Result<QueueView> {
+        let queue = self.connect_as_operator(vhost)?.queue(name, Action::Describe)?;
+        Ok(self.build_queue_view(queue).await)
     }
 
-    /// Describes a queue. Its depth is `None` if its leaders do not answer within `COUNT_WAIT`.
-    pub(crate) async fn view(&self, queue: Arc<Queue>) -> QueueView {
-        let depth =
-            timeout(COUNT_WAIT, self.routing.depth(&queue, QueueRequest::Count { is_use: false }))
-                .await;
-        let declared = &queue.declared;
+    /// Describes a queue with its message counts. The counts (`depth`) are `None` if its partition leaders fail or do not respond in time.
+    pub(crate) async fn build_queue_view(&self, queue: Arc<Queue>) -> QueueView {
+        let depth = timeout(
+            QUEUE_STATS_TIMEOUT,
+            self.queue_manager.sum_depth(&queue, QueueRequest::Count { is_client_use: false }),
+        )
+        .await;
+        let declaration = &queue.declared;
         QueueView {
-            definition: declared.into(),
-            is_exclusive: declared.owner.is_some(),
-            topic: topic_of(&declared.name.host, &declared.name.local),
+            definition: declaration.into(),
+            is_exclusive: declaration.owner.is_some(),
+            topic: topic_of(&declaration.name.host, &declaration.name.local),
             owns_topic: queue.owns_topic,
-            policy: queue.policy.as_ref().map(|it| it.name.local.to_string()),
+            policy: queue.policy.as_ref().map(|policy| policy.name.local.to_string()),
             depth: depth.and_then(Result::ok),
         }
     }
 
     /// Drops the messages of a queue that wait for a consumer. Returns their number.
-    pub async fn purge_queue(&self, host: &str, name: &str) -> Result<i64> {
-        self.operate(host)?.purge(name).await
+    pub async fn purge_queue(&self, vhost: &str, name: &str) -> Result<i64> {
+        self.connect_as_operator(vhost)?.purge(name).await
     }
 
-    /// Deletes a queue. Returns how many messages waited in it.
-    pub async fn delete_queue(&self, host: &str, name: &str) -> Result<i64> {
-        let connection = self.operate(host)?;
+    /// Deletes a queue. Returns how many ready messages it had.
+    pub async fn delete_queue(&self, vhost: &str, name: &str) -> Result<i64> {
+        let connection = self.connect_as_operator(vhost)?;
+        // The deletion itself accepts a missing queue, but an operator should get an error.
         connection.queue(name, Action::Delete)?;
-        let if_unused = false;
-        let if_empty = false;
-        connection.delete_queue(name, if_unused, if_empty).await
+        connection.delete_queue_with(name, DeleteConditions::NONE).await
     }
 
     /// Deletes an exchange with its bindings.
-    pub async fn delete_exchange(&self, host: &str, name: &str) -> Result<()> {
-        let connection = self.operate(host)?;
+    pub async fn delete_exchange(&self, vhost: &str, name: &str) -> Result<()> {
+        let connection = self.connect_as_operator(vhost)?;
+        // The deletion itself accepts a missing exchange, but an operator should get an error.
         connection.exchange(name, Action::Delete)?;
-        connection.delete_exchange(name, false).await
+        connection.delete_exchange(name, DeleteConditions::NONE).await
     }
 
-    /// Returns the offsets that the queue on `topic` has finished with. They are empty if the topic has no queue. The gateway has already
-    /// checked the caller's permission.
-    pub(crate) async fn finished_offsets(self, topic: Arc<TopicImage>) -> Result<Consumed> {
-        let holds =
-            |content| self.dead_letter_targets(|other| other == content).contains(&*topic.name);
-        let mut consumed =
-            Consumed { offsets: Vec::new(), includes_expired: holds(Content::Delayed) };
-        if holds(Content::Retried) {
+    /// Returns the offset ranges of `topic` that its AMQP queue has finished consuming, so that the dead-letter tools do not treat those records as open. The result is empty if the topic has no queue. The gateway has already checked the caller's permission.
+    pub(crate) async fn consumed_offsets(self, topic: Arc<TopicImage>) -> Result<Consumed> {
+        let topic_holds = |content| {
+            self.topics_by_dead_letter_content(|other| other == content).contains(&*topic.name)
+        };
+        let mut consumed = Consumed {
+            offsets: Vec::new(),
+            includes_expired: topic_holds(DeadLetterContent::Delayed),
+        };
+        if topic_holds(DeadLetterContent::Retried) {
+            // A retry queue sends all its messages back by itself, so none of them is an open dead letter.
             let partitions = (0..).take(topic.partitions.len());
             consumed.offsets.extend(partitions.map(|partition| (partition, 0..i64::MAX)));
             return Ok(consumed);
@@ -262,8 +282,8 @@ impl AmqpAgent {
 
         let queue = self.gateway().image().topology().queue_of(topic.id).cloned();
         // A queue on the dead-letter topic of a consumer group only reads that topic, so its progress does not count.
-        let queue = queue.filter(|it| {
-            it.owns_topic || self.topics_with_any_dead_letters().contains(&*topic.name)
+        let queue = queue.filter(|queue| {
+            queue.owns_topic || self.all_dead_letter_topics().contains(&*topic.name)
         });
 
         // Without the internal topic for the state of queues, no queue has stored any progress.
@@ -272,36 +292,52 @@ impl AmqpAgent {
             return Ok(consumed);
         }
 
-        self.routing.open(&queue).await?;
+        self.queue_manager.open_queue(&queue).await?;
         for partition in (0..).take(topic.partitions.len()) {
-            let done = self.routing.remote.drivers.queues.done_offsets(&queue, partition).await?;
-            consumed.offsets.extend(done.into_iter().map(|it| (partition, it.start.0..it.end.0)));
+            let done_ranges = self
+                .queue_manager
+                .internal_client
+                .drivers
+                .queues
+                .done_offsets(&queue, partition)
+                .await?;
+            consumed.offsets.extend(
+                done_ranges.into_iter().map(|range| (partition, range.start.0..range.end.0)),
+            );
         }
         Ok(consumed)
     }
 
     /// The topics of the queues whose dead letters an operator can redrive.
     #[must_use]
+    #[deprecated = "RN:pub:6220518:topics_of_dead_letters:redrivable_dead_letter_topics"]
     pub fn topics_of_dead_letters(&self) -> BTreeSet<String> {
-        self.dead_letter_targets(|content| matches!(content, Content::Expired | Content::Failed))
+        self.topics_by_dead_letter_content(|content| {
+            matches!(content, DeadLetterContent::Expired | DeadLetterContent::Failed)
+        })
     }
 
-    /// Like [`AmqpAgent::topics_of_dead_letters`], with the queues where dead letters can lie among delayed messages.
-    pub(crate) fn topics_with_any_dead_letters(&self) -> BTreeSet<String> {
-        self.dead_letter_targets(|content| content != Content::Retried)
+    /// Returns the topics of all queues that can hold dead letters: those that can be redriven, and those where dead letters can lie among delayed messages.
+    pub(crate) fn all_dead_letter_topics(&self) -> BTreeSet<String> {
+        self.topics_by_dead_letter_content(|content| content != DeadLetterContent::Retried)
     }
 
-    /// The topics of the queues whose dead letters count as open.
-    pub(crate) fn topics_of_failures(&self) -> BTreeSet<String> {
-        self.dead_letter_targets(|content| content == Content::Failed)
+    /// Returns the topics of the queues whose dead letters are failed messages, as opposed to delayed or retried ones.
+    pub(crate) fn failed_message_topics(&self) -> BTreeSet<String> {
+        self.topics_by_dead_letter_content(|content| content == DeadLetterContent::Failed)
     }
 
-    /// The topics of the queues behind dead-letter exchanges that have the wanted content, as far as the caller may describe them.
-    fn dead_letter_targets(&self, is_wanted: impl Fn(Content) -> bool) -> BTreeSet<String> {
+    /// Returns the topics of the queues that a dead-letter exchange routes to, if `matches_content` accepts what they hold and the caller may describe them.
+    fn topics_by_dead_letter_content(
+        &self,
+        matches_content: impl Fn(DeadLetterContent) -> bool,
+    ) -> BTreeSet<String> {
         let image = self.gateway().image();
-        let targets = letter_queues::classify(image.topology()).into_iter();
-        let shown = targets
-            .filter(|((host, name), content)| is_wanted(*content) && self.sees_queue(host, name));
-        shown.map(|((host, name), _)| topic_of(host, name)).collect()
+        let dead_letter_queues =
+            dead_letter_queues::classify_dead_letter_queues(image.topology()).into_iter();
+        let visible_queues = dead_letter_queues.filter(|((vhost, name), content)| {
+            matches_content(*content) && self.can_describe_queue(vhost, name)
+        });
+        visible_queues.map(|((vhost, name), _)| topic_of(vhost, name)).collect()
     }
 }

@@ -3,14 +3,14 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use crate::driver::routing::Routing;
+use crate::driver::queue_manager::QueueManager;
 use gateway::Agent;
 
 /// An [`Agent`] that also has the operations on exchanges and queues.
 #[derive(Clone)]
 pub struct AmqpAgent {
     agent: Agent,
-    pub(crate) routing: Arc<Routing>,
+    pub(crate) queue_manager: Arc<QueueManager>,
 }
 
 impl Deref for AmqpAgent {
@@ -25,6 +25,6 @@ impl AmqpAgent {
     /// Wraps an agent. [`crate::attach`] must have been called for its gateway.
     #[must_use]
     pub fn new(agent: Agent) -> AmqpAgent {
-        AmqpAgent { routing: agent.gateway().part(), agent }
+        AmqpAgent { queue_manager: agent.gateway().part(), agent }
     }
 }

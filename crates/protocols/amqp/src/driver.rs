@@ -1,22 +1,20 @@
 //! What every node runs for its queues, even if it has no AMQP listener. All of it acts with the node's permissions, not a client's.
 //!
-//! At the leader of each partition, a `dispatcher` delivers the records to consumers. A `round` is a batch of published messages, and
-//! appends a copy of each to its queues. Each node also lists its `clients` and counts their `traffic`. The `census` adds those up over
-//! all nodes, for limits and monitoring.
+//! At the leader of each partition, a `dispatcher` delivers the records to consumers. A `publish_batch` appends a copy of each published message to its queues. Each node also lists its `clients` and counts their `traffic`. `node_stats` adds those up over all nodes, for limits and monitoring.
 
-mod blind_keys;
+mod bcc_encryption;
 pub(crate) mod capacity;
-pub(crate) mod census;
 pub(crate) mod clients;
 pub(crate) mod dead_letters;
 pub(crate) mod delays;
-pub(crate) mod denials;
 mod dispatcher;
 pub(crate) mod inspect;
-mod other_readers;
+pub(crate) mod node_stats;
+mod other_consumers;
+pub(crate) mod publish_batch;
+pub(crate) mod queue_manager;
 mod reservations;
-pub(crate) mod round;
-pub(crate) mod routing;
+pub(crate) mod route_acls;
 pub(crate) mod rpc;
 mod sealing;
 mod serving;

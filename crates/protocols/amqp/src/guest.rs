@@ -8,22 +8,25 @@ use broker::security::{Caller, Entrance};
 use gateway::Gateway;
 use listeners::{Counts, Duplex, Serving};
 
-/// A connection that has not logged in.
+/// A connection that has not authenticated.
 pub(crate) struct UnauthenticatedClient {
     pub gateway: Arc<Gateway>,
+    #[deprecated = "RN:pub:2431948:counts:connection_counts"]
     pub counts: Arc<Counts>,
     pub duplex: Duplex,
+    #[deprecated = "RN:pub:6602396:entrance:connection_info"]
     pub entrance: Entrance,
     /// The address of its listener.
     pub listener: Option<SocketAddr>,
     pub has_tls: bool,
     /// The identity from its TLS client certificate, if that authenticates it.
+    #[deprecated = "RN:pub:3825980:certified:certificate_identity"]
     pub certified: Option<Caller>,
 }
 
 impl UnauthenticatedClient {
     /// Reads the eight bytes of a protocol header.
-    pub(crate) async fn header(&mut self) -> io::Result<[u8; 8]> {
+    pub(crate) async fn read_protocol_header(&mut self) -> io::Result<[u8; 8]> {
         loop {
             if let Some(header) = self.duplex.input.bytes().first_chunk().copied() {
                 self.duplex.input.take(header.len());
@@ -34,7 +37,11 @@ impl UnauthenticatedClient {
     }
 
     /// Authenticates the client by its credentials or its certificate. `None` if that fails.
-    pub(crate) async fn log_in(&mut self, user: Option<&str>, password: &[u8]) -> Option<Caller> {
+    pub(crate) async fn authenticate(
+        &mut self,
+        user: Option<&str>,
+        password: &[u8],
+    ) -> Option<Caller> {
         listeners::log_in(
             self.gateway.guard(),
             (self.entrance, self.certified.take()),
@@ -45,14 +52,14 @@ impl UnauthenticatedClient {
         .ok()
     }
 
-    /// Sends what was written, and closes the socket.
-    pub(crate) fn leave(self) -> Serving {
+    /// Returns the task that sends what was written and closes the socket, with no authenticated caller.
+    pub(crate) fn close(self) -> Serving {
         (Box::pin(self.duplex.close()), None)
     }
 }
 
-/// The user and the password in a response of SASL's PLAIN.
-pub(crate) fn plain(response: &[u8]) -> Option<(&str, &[u8])> {
-    let mut parts = response.splitn(3, |it| *it == 0).skip(1);
+/// Returns the user and the password in a SASL PLAIN response. `None` if it is malformed.
+pub(crate) fn parse_sasl_plain(response: &[u8]) -> Option<(&str, &[u8])> {
+    let mut parts = response.splitn(3, |byte| *byte == 0).skip(1);
     Some((str::from_utf8(parts.next()?).ok()?, parts.next()?))
 }

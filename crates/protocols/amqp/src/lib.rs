@@ -42,7 +42,7 @@ use listeners::Tls;
 #[cfg(feature = "http")]
 pub use self::admin::routes::routes;
 pub use self::agent::AmqpAgent;
-use self::driver::routing::{OpenPort, Routing};
+use self::driver::queue_manager::{ListenerInfo, QueueManager};
 pub use self::driver::rpc::{
     ConsumerView, Depth, Outcome, StreamFilter, StreamStart, SubscriptionOptions,
 };
@@ -51,39 +51,48 @@ pub use self::metrics::METRICS;
 #[cfg(feature = "amqp")]
 pub use self::server::{listen, service};
 
-/// Starts what every node runs for queues. Any node may lead its partitions, so that does not depend on a listener.
+/// Starts what every node runs for AMQP queues, and registers it with the gateway: request handlers, maintenance, diagnostics and metrics. Any node may lead a queue's partition, so that does not depend on a listener.
 pub fn attach(gateway: &Gateway) {
-    let remote = gateway.remote();
-    let routing = Arc::new(Routing::new(remote.clone(), gateway.connections().clone()));
-    routing.serve();
-    remote.spawn(routing.clone().patrol());
-    gateway.attach(&routing);
-    insight::add(gateway, Arc::new(driver::inspect::QueueInspector(routing.clone())));
+    let internal_client = gateway.remote();
+    let queue_manager =
+        Arc::new(QueueManager::new(internal_client.clone(), gateway.connections().clone()));
+    queue_manager.register_rpc_handlers();
+    internal_client.spawn(queue_manager.clone().run_maintenance());
+    gateway.attach(&queue_manager);
+    insight::add(
+        gateway,
+        Arc::new(driver::inspect::QueueInspector { queue_manager: queue_manager.clone() }),
+    );
 
     // The first poll tells all connections to end. The rest of the future only waits, so it can be dropped.
-    remote.when_given_up(move || _ = routing.evict(Eviction::Lost).now_or_never());
+    internal_client.when_given_up(move || {
+        _ = queue_manager.close_all_connections(Eviction::Lost).now_or_never();
+    });
     gateway.attach(&Arc::new(LetterQueues {
         topics: |agent| AmqpAgent::new(agent).topics_of_dead_letters(),
-        final_topics: |agent| AmqpAgent::new(agent).topics_of_failures(),
-        consumed: |agent, topic| AmqpAgent::new(agent).finished_offsets(topic).boxed(),
+        final_topics: |agent| AmqpAgent::new(agent).failed_message_topics(),
+        consumed: |agent, topic| AmqpAgent::new(agent).consumed_offsets(topic).boxed(),
     }));
     gateway.administer::<admin::request::AmqpRequest>();
     gateway.add_metrics(METRICS);
 }
 
-/// Tells the management API of a listener. `protocol` is RabbitMQ's name for it without TLS, such as `amqp` or `http`.
+/// Records a listener, so that RabbitMQ's management API can list it. `protocol` is RabbitMQ's name for it without TLS, such as `amqp` or `http`.
+#[deprecated = "RN:pub:6163386:note_listener:register_listener"]
 pub fn note_listener(gateway: &Gateway, protocol: &str, listener: &Listener, tls: Tls) {
     let Ok(address) = listener.local_address() else { return };
-    let secure = if protocol == "http" { "https".to_owned() } else { format!("{protocol}/ssl") };
-    let protocol = if tls == Tls::Required { secure } else { protocol.to_owned() };
-    gateway.part::<Routing>().ports.lock().push(OpenPort { protocol, address });
+    let tls_protocol =
+        if protocol == "http" { "https".to_owned() } else { format!("{protocol}/ssl") };
+    let protocol = if tls == Tls::Required { tls_protocol } else { protocol.to_owned() };
+    gateway.part::<QueueManager>().listeners.lock().push(ListenerInfo { protocol, address });
 }
 
-/// The node stops. Tells all connections to end. Returns once they have, or after some seconds.
+/// Closes all AMQP and STOMP connections because the node stops. Returns once they have ended, or after some seconds.
+#[deprecated = "RN:pub:4507230:end_connections:close_connections"]
 pub async fn end_connections(gateway: &Gateway) {
-    let routing = gateway.part::<Routing>();
+    let queue_manager = gateway.part::<QueueManager>();
     // A node without its cluster cannot store anything, so its connections get only the time to send a close frame.
-    let wait_max = gateway.obstacle().map_or(OBSTACLE_TIME_MAX, |_| OBSTACLE_TIME_MAX / 16);
-    timeout(wait_max, routing.evict(Eviction::Stopping)).await;
-    timeout(LAST_READS_WAIT, routing.until_sockets_close()).await;
+    let close_timeout = gateway.obstacle().map_or(OBSTACLE_TIME_MAX, |_| OBSTACLE_TIME_MAX / 16);
+    timeout(close_timeout, queue_manager.close_all_connections(Eviction::Stopping)).await;
+    timeout(LAST_READS_WAIT, queue_manager.wait_for_no_ack_sockets()).await;
 }

@@ -3,7 +3,7 @@
 //! The key is the routing key, and the value is the body. One header has the properties as they came. Others repeat what
 //! other protocols can use.
 
-mod repeated;
+mod plain_headers;
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -20,26 +20,31 @@ use messages::{
 use records::{BatchBuilder, Record, Timestamp};
 
 /// The argument of a binding with a selector, which a message has to pass too.
+#[deprecated = "RN:pub:6568819:SELECTOR:SELECTOR_ARGUMENT"]
 pub const SELECTOR: &str = "x-jms-selector";
 
 /// Milliseconds since 1970.
-const EXPIRES: &str = "amqp.expires";
+const EXPIRES_HEADER: &str = "amqp.expires";
 /// In decimal.
-const PRIORITY: &str = "amqp.priority";
+const PRIORITY_HEADER: &str = "amqp.priority";
 /// See [`Message::deaths`].
-const DEATHS: &str = records::stamps::AMQP_DEATHS;
+const DEATHS_HEADER: &str = records::stamps::AMQP_DEATHS;
 /// See [`Message::blind_keys`].
-const BLIND_KEYS: &str = "amqp.bcc";
+const BCC_HEADER: &str = "amqp.bcc";
 /// See [`Jms`].
-const GROUP: &str = "amqp.group";
-const GROUP_SEQUENCE: &str = "amqp.group.sequence";
-const CREATED: &str = "amqp.created";
+const GROUP_HEADER: &str = "amqp.group";
+const GROUP_SEQUENCE_HEADER: &str = "amqp.group.sequence";
+const CREATED_HEADER: &str = "amqp.created";
 /// See [`Message::sections`].
-const SECTIONS: &str = "amqp.sections";
+const SECTIONS_HEADER: &str = "amqp.sections";
 /// As in a content header of AMQP 0-9-1. It is the last of these headers.
-const PROPERTIES: &str = records::stamps::AMQP_PROPERTIES;
+const PROPERTIES_HEADER: &str = records::stamps::AMQP_PROPERTIES;
 /// RabbitMQ's limit: ten years.
 const EXPIRATION_MS_MAX: i64 = 315_360_000_000;
+/// The value of the property `delivery-mode` for a persistent message.
+const PERSISTENT: u8 = 2;
+/// The priority of a JMS message that has none.
+const JMS_DEFAULT_PRIORITY: u8 = 4;
 
 /// A message.
 #[derive(Clone, Debug, Default)]
@@ -59,8 +64,10 @@ pub struct Message<'a> {
     /// What JMS has beyond the properties.
     pub jms: Jms<'a>,
     /// How many of the first entries of `x-death` the broker has added since a client published the message.
+    #[deprecated = "RN:pub:8337367:deaths:broker_death_count"]
     pub deaths: usize,
     /// Encrypted [`Properties`] with only the header `BCC`, which consumers do not get. It routes the dead letter.
+    #[deprecated = "RN:pub:2771508:blind_keys:encrypted_bcc"]
     pub blind_keys: Option<&'a [u8]>,
     /// The broker has derived the `message-id`, so `sections` lack it.
     pub has_derived_id: bool,
@@ -84,78 +91,87 @@ pub struct Jms<'a> {
 pub(crate) struct DispatchInfo {
     pub priority: u8,
     pub expires_ms: Option<i64>,
+    #[deprecated = "RN:pub:4019702:bytes:body_bytes"]
     pub bytes: i64,
     /// A hash of its group. Groups that collide share a consumer, which bounds the memory for them.
+    #[deprecated = "RN:pub:3169769:group:group_hash"]
     pub group: Option<u16>,
 }
 
-fn number<T: std::str::FromStr>(bytes: Option<&[u8]>) -> Option<T> {
+fn parse_number<T: std::str::FromStr>(bytes: Option<&[u8]>) -> Option<T> {
     str::from_utf8(bytes?).ok()?.parse().ok()
 }
 
 impl DispatchInfo {
     /// Reads what dispatching needs from a record: the size of its body, its expiry, its priority and the hash of its group.
-    pub(crate) fn of(record: &Record<'_>) -> DispatchInfo {
+    pub(crate) fn from_record(record: &Record<'_>) -> DispatchInfo {
         let mut info = DispatchInfo {
             bytes: record.value.map_or(0, <[u8]>::len).try_into().unwrap_or(0),
             ..DispatchInfo::default()
         };
-        for (name, value) in
-            record.headers.take(HEADERS_MAX).take_while(|it| it.0 != PROPERTIES.as_bytes())
+        // The header with the encoded properties comes after all that are read here.
+        for (name, value) in record
+            .headers
+            .take(HEADERS_MAX)
+            .take_while(|(name, _)| *name != PROPERTIES_HEADER.as_bytes())
         {
-            if name == EXPIRES.as_bytes() {
-                info.expires_ms = number(value);
-            } else if name == PRIORITY.as_bytes() {
-                info.priority = number(value).unwrap_or(0);
-            } else if name == GROUP.as_bytes() {
-                let hash = value.map(|it| client::partition_for_key(it, 1 << 16));
-                info.group = hash.and_then(|it| it.try_into().ok());
+            if name == EXPIRES_HEADER.as_bytes() {
+                info.expires_ms = parse_number(value);
+            } else if name == PRIORITY_HEADER.as_bytes() {
+                info.priority = parse_number(value).unwrap_or(0);
+            } else if name == GROUP_HEADER.as_bytes() {
+                let hash = value.map(|group| client::partition_for_key(group, 1 << 16));
+                info.group = hash.and_then(|hash| hash.try_into().ok());
             }
         }
         info
     }
 }
 
-/// The time to live that a message asks for.
+/// Returns the TTL that a message sets with its `expiration` property, if any. Fails with RabbitMQ's text if that is invalid.
 pub(crate) fn expiration_ms(properties: &Properties<'_>) -> Result<Option<i64>> {
     let Some(text) = properties.expiration else { return Ok(None) };
-    let why = match number::<i64>(Some(text)) {
+    let reason = match parse_number::<i64>(Some(text)) {
         Some(ms @ 0..=EXPIRATION_MS_MAX) => return Ok(Some(ms)),
         Some(ms @ ..0) => format!("{{value_negative,{ms}}}"),
         Some(ms) => format!("{{value_too_large,{ms}}}"),
         None => "no_integer".to_owned(),
     };
     Err(Kind::Invalid
-        .because(format_args!("invalid expiration '{}': {why}", String::from_utf8_lossy(text))))
+        .because(format_args!("invalid expiration '{}': {reason}", String::from_utf8_lossy(text))))
 }
 
 impl<'a> Message<'a> {
-    /// Its properties. Malformed ones count as none.
+    /// Parses the message's properties. Malformed ones count as none.
     #[must_use]
+    #[deprecated = "RN:pub:1648306:parsed:parsed_properties"]
     pub fn parsed(&self) -> Properties<'_> {
         Properties::parse(&self.properties).unwrap_or_default()
     }
 
-    /// Sets the `message-id` to the result of `id`, unless the publisher has set one.
-    pub(crate) fn named<'i>(self, id: impl FnOnce() -> Cow<'i, str>) -> Message<'a> {
+    /// Sets the `message-id` to the result of `derive_id`, unless the publisher has set one.
+    pub(crate) fn with_default_id<'i>(
+        self,
+        derive_id: impl FnOnce() -> Cow<'i, str>,
+    ) -> Message<'a> {
         let properties = self.parsed();
-        if properties.message_id.is_some_and(|it| !it.is_empty()) {
+        if properties.message_id.is_some_and(|existing| !existing.is_empty()) {
             return self;
         }
-        let id = id();
-        // A Kafka producer can put any id into a header.
+        let id = derive_id();
+        // A Kafka producer can put an id of any length into a header, and AMQP allows 255 bytes.
         let id = &id[..id.floor_char_boundary(u8::MAX.into())];
         let properties = Properties { message_id: Some(id.as_bytes()), ..properties }.encode();
         Message { properties: properties.into(), has_derived_id: true, ..self }
     }
 
-    /// Appends the message to a batch as a record. `properties` are its parsed properties, and `more` has extra headers for the record.
-    pub(crate) fn push(
+    /// Appends the message to a batch as a Kafka record: the routing key is its key, and the body its value. Headers carry the encoded properties, what the dispatcher needs, and plain copies for other protocols. `properties` are the message's parsed properties.
+    pub(crate) fn append_to_batch(
         &self,
         batch: &mut BatchBuilder,
         now: Timestamp,
         properties: &Properties<'_>,
-        more: &[(&str, String)],
+        extra_headers: &[(&str, String)],
     ) {
         // RabbitMQ counts the TTL from the end of a delay. JMS counts it from the time of sending.
         let ttl_start = match self.due_ms {
@@ -164,76 +180,86 @@ impl<'a> Message<'a> {
         };
         let expires =
             expiration_ms(properties).ok().flatten().map(|ms| ttl_start.plus_ms(ms).0.to_string());
-        let priority = properties.priority.filter(|it| *it > 0).map(|it| it.to_string());
-        let due = self.due_ms.map(|it| it.to_string());
+        let priority = properties
+            .priority
+            .filter(|priority| *priority > 0)
+            .map(|priority| priority.to_string());
+        let due = self.due_ms.map(|ms| ms.to_string());
         let deaths = (self.deaths > 0).then(|| self.deaths.to_string());
         let Jms { group, sequence, created_ms } = self.jms;
 
         // Clients of STOMP name a group by this header.
         let group = group.or_else(|| properties.header("JMSXGroupID")?.as_text());
-        let sequence = sequence.map(|it| it.to_string());
-        let created = created_ms.map(|it| it.to_string());
-        let own = [
-            (EXCHANGE, Some(self.exchange.as_bytes()).filter(|it| !it.is_empty())),
-            (EXPIRES, expires.as_ref().map(String::as_bytes)),
-            (PRIORITY, priority.as_ref().map(String::as_bytes)),
-            (DEATHS, deaths.as_ref().map(String::as_bytes)),
-            (BLIND_KEYS, self.blind_keys),
-            (GROUP, group.map(str::as_bytes)),
-            (GROUP_SEQUENCE, sequence.as_ref().map(String::as_bytes)),
-            (CREATED, created.as_ref().map(String::as_bytes)),
-            (SECTIONS, self.sections),
-            (PROPERTIES, Some(&*self.properties)),
+        let sequence = sequence.map(|number| number.to_string());
+        let created = created_ms.map(|ms| ms.to_string());
+        let broker_headers = [
+            (EXCHANGE, Some(self.exchange.as_bytes()).filter(|name| !name.is_empty())),
+            (EXPIRES_HEADER, expires.as_ref().map(String::as_bytes)),
+            (PRIORITY_HEADER, priority.as_ref().map(String::as_bytes)),
+            (DEATHS_HEADER, deaths.as_ref().map(String::as_bytes)),
+            (BCC_HEADER, self.blind_keys),
+            (GROUP_HEADER, group.map(str::as_bytes)),
+            (GROUP_SEQUENCE_HEADER, sequence.as_ref().map(String::as_bytes)),
+            (CREATED_HEADER, created.as_ref().map(String::as_bytes)),
+            (SECTIONS_HEADER, self.sections),
+            (PROPERTIES_HEADER, Some(&*self.properties)),
             (DELIVER_AT, due.as_ref().map(String::as_bytes)),
         ];
 
-        let plain = Vec::from_iter(repeated::headers_of(properties));
-        let mut headers = Vec::with_capacity(own.len() + more.len() + plain.len());
-        headers.extend(own.into_iter().filter(|it| it.1.is_some()));
-        headers.extend(more.iter().map(|(name, value)| (*name, Some(value.as_bytes()))));
-        headers.extend(plain.iter().map(|(name, value)| (&**name, Some(&**value))));
+        let plain_copies = Vec::from_iter(plain_headers::plain_copies(properties));
+        let mut headers =
+            Vec::with_capacity(broker_headers.len() + extra_headers.len() + plain_copies.len());
+        headers.extend(broker_headers.into_iter().filter(|(_, value)| value.is_some()));
+        headers.extend(extra_headers.iter().map(|(name, value)| (*name, Some(value.as_bytes()))));
+        headers.extend(plain_copies.iter().map(|(name, value)| (&**name, Some(&**value))));
         batch.push(now, Some(self.key.as_bytes()), Some(self.body), &headers);
     }
 
-    /// The message in a record of a queue. A record without a usable key has the name of the queue as its routing key.
-    pub(crate) fn of(record: &Record<'a>, timestamp: Timestamp, queue: &'a str) -> Message<'a> {
-        let short = |bytes: Option<&'a [u8]>| {
-            str::from_utf8(bytes?).ok().filter(|it| it.len() <= u8::MAX.into())
+    /// Decodes the AMQP message in a record of a queue. A record without a usable key has the name of the queue as its routing key.
+    ///
+    /// The properties come from the header in which the broker has encoded them, with any changes that a program has made to their plain copies in other headers. For a record of another protocol, they are derived from its headers.
+    pub(crate) fn from_record(
+        record: &Record<'a>,
+        timestamp: Timestamp,
+        queue_name: &'a str,
+    ) -> Message<'a> {
+        let short_string = |bytes: Option<&'a [u8]>| {
+            str::from_utf8(bytes?).ok().filter(|text| text.len() <= u8::MAX.into())
         };
         let mut message = Message {
-            key: short(record.key).unwrap_or(queue),
+            key: short_string(record.key).unwrap_or(queue_name),
             body: record.value.unwrap_or_default(),
             ..Message::default()
         };
 
-        let unusable_key = if short(record.key).is_none() { record.key } else { None };
+        let unusable_key = if short_string(record.key).is_none() { record.key } else { None };
         for (name, value) in record.headers.take(HEADERS_MAX) {
             if name == EXCHANGE.as_bytes() {
-                message.exchange = short(value).unwrap_or_default();
-            } else if name == SECTIONS.as_bytes() {
+                message.exchange = short_string(value).unwrap_or_default();
+            } else if name == SECTIONS_HEADER.as_bytes() {
                 message.sections = value;
-            } else if name == BLIND_KEYS.as_bytes() {
+            } else if name == BCC_HEADER.as_bytes() {
                 message.blind_keys = value;
-            } else if name == DEATHS.as_bytes() {
-                message.deaths = number(value).unwrap_or(0);
-            } else if name == GROUP.as_bytes() {
-                message.jms.group = value.and_then(|it| str::from_utf8(it).ok());
-            } else if name == GROUP_SEQUENCE.as_bytes() {
-                message.jms.sequence = number(value);
-            } else if name == CREATED.as_bytes() {
-                message.jms.created_ms = number(value);
-            } else if name == PROPERTIES.as_bytes()
+            } else if name == DEATHS_HEADER.as_bytes() {
+                message.deaths = parse_number(value).unwrap_or(0);
+            } else if name == GROUP_HEADER.as_bytes() {
+                message.jms.group = value.and_then(|bytes| str::from_utf8(bytes).ok());
+            } else if name == GROUP_SEQUENCE_HEADER.as_bytes() {
+                message.jms.sequence = parse_number(value);
+            } else if name == CREATED_HEADER.as_bytes() {
+                message.jms.created_ms = parse_number(value);
+            } else if name == PROPERTIES_HEADER.as_bytes()
                 && let Some(encoded) = value
                 && let Ok(stored) = Properties::parse(encoded)
             {
                 let message = Message { properties: encoded.into(), ..message };
-                if repeated::is_unchanged(record, &stored) {
+                if plain_headers::copies_are_unchanged(record, &stored) {
                     return message;
                 }
 
-                let derived = foreign_properties(record, timestamp, None);
+                let derived = derive_properties(record, timestamp, None);
                 let derived = Properties::parse(&derived).unwrap_or_default();
-                return match repeated::with_changes(record, &stored, &derived) {
+                return match plain_headers::apply_edited_copies(record, &stored, &derived) {
                     Some(edited) => {
                         Message { properties: edited.into(), is_edited: true, ..message }
                     }
@@ -244,7 +270,7 @@ impl<'a> Message<'a> {
 
         // The record has no valid AMQP properties, so they are derived from it.
         Message {
-            properties: foreign_properties(record, timestamp, unusable_key).into(),
+            properties: derive_properties(record, timestamp, unusable_key).into(),
             sections: None,
             blind_keys: None,
             ..message
@@ -252,37 +278,44 @@ impl<'a> Message<'a> {
     }
 }
 
-/// Derives encoded AMQP properties from a record that another protocol has written. `odd_key` is a record key that cannot be a routing
-/// key.
+/// Derives encoded AMQP properties from a record that another protocol has written. `unusable_key` is a record key that cannot be a routing key, and becomes the header `x-key`.
 ///
 /// A record header that fits no property becomes an AMQP header. One frame has to hold them all, so the last ones may be left out.
-fn foreign_properties(
+fn derive_properties(
     record: &Record<'_>,
     timestamp: Timestamp,
-    odd_key: Option<&[u8]>,
+    unusable_key: Option<&[u8]>,
 ) -> Vec<u8> {
     let mut properties = Properties {
-        delivery_mode: Some(2),
+        delivery_mode: Some(PERSISTENT),
         timestamp: (timestamp.0 / 1_000).try_into().ok(),
         ..Properties::default()
     };
     let mut table = TableBuilder::default();
-    let all = shared_headers(record).enumerate();
+    let record_headers = shared_headers(record).enumerate();
 
     // A table has each name once. As in Kafka's clients, the last header of a name counts.
-    let last: HashMap<&[u8], usize> = all.clone().map(|(index, it)| (it.0, index)).collect();
-    let headers = all.filter(|(index, it)| last.get(it.0) == Some(index)).map(|it| it.1);
-    for (name, value) in odd_key.map(|it| (&b"x-key"[..], Some(it))).into_iter().chain(headers) {
-        let short = value.filter(|it| it.len() <= u8::MAX.into() && str::from_utf8(it).is_ok());
+    let last_index_by_name: HashMap<&[u8], usize> =
+        record_headers.clone().map(|(index, (name, _))| (name, index)).collect();
+    let headers = record_headers
+        .filter(|(index, (name, _))| last_index_by_name.get(name) == Some(index))
+        .map(|(_, header)| header);
+    for (name, value) in
+        unusable_key.map(|key| (&b"x-key"[..], Some(key))).into_iter().chain(headers)
+    {
+        let short_string =
+            value.filter(|bytes| bytes.len() <= u8::MAX.into() && str::from_utf8(bytes).is_ok());
         let fits = table.table().encoded().len() + name.len() + value.map_or(0, <[u8]>::len)
             <= FOREIGN_HEADERS_BYTES_MAX;
         match str::from_utf8(name) {
-            Ok(CONTENT_TYPE) if short.is_some() => properties.content_type = short,
-            Ok(CORRELATION_ID) if short.is_some() => properties.correlation_id = short,
-            Ok(REPLY_TO) if short.is_some() => properties.reply_to = short,
-            Ok(MESSAGE_ID) if short.is_some() => properties.message_id = short,
-            Ok(ID_HEADER) if last.contains_key(FIRST_ID.as_bytes()) => {}
-            Ok(ID_HEADER) => properties.message_id = properties.message_id.or(short),
+            Ok(CONTENT_TYPE) if short_string.is_some() => properties.content_type = short_string,
+            Ok(CORRELATION_ID) if short_string.is_some() => {
+                properties.correlation_id = short_string;
+            }
+            Ok(REPLY_TO) if short_string.is_some() => properties.reply_to = short_string,
+            Ok(MESSAGE_ID) if short_string.is_some() => properties.message_id = short_string,
+            Ok(ID_HEADER) if last_index_by_name.contains_key(FIRST_ID.as_bytes()) => {}
+            Ok(ID_HEADER) => properties.message_id = properties.message_id.or(short_string),
             Ok(GZIP_HEADER) => properties.content_encoding = Some(b"gzip"),
             // A delivery has the first id as its `message-id`.
             Ok(FIRST_ID) => {}
@@ -294,8 +327,12 @@ fn foreign_properties(
                 }
                 table.put(
                     name,
-                    value.map_or(Value::Void, |it| {
-                        if str::from_utf8(it).is_ok() { Value::Text(it) } else { Value::Bytes(it) }
+                    value.map_or(Value::Void, |bytes| {
+                        if str::from_utf8(bytes).is_ok() {
+                            Value::Text(bytes)
+                        } else {
+                            Value::Bytes(bytes)
+                        }
                     }),
                 );
             }
@@ -303,11 +340,15 @@ fn foreign_properties(
         }
     }
 
-    Properties { headers: Some(table.table()).filter(|it| !it.encoded().is_empty()), ..properties }
-        .encode()
+    Properties {
+        headers: Some(table.table()).filter(|table| !table.encoded().is_empty()),
+        ..properties
+    }
+    .encode()
 }
 
-/// Fails if a selector of JMS cannot be read.
+/// Fails if a JMS selector cannot be parsed.
+#[deprecated = "RN:pub:6767240:check_selector:validate_selector"]
 pub fn check_selector(selector: &str) -> Result<()> {
     Selector::parse(selector).map(drop)
 }
@@ -316,43 +357,46 @@ pub fn check_selector(selector: &str) -> Result<()> {
 pub(crate) struct SelectorInput<'a>(pub &'a Properties<'a>, pub Jms<'a>);
 
 impl Source for SelectorInput<'_> {
+    /// Returns the value of an identifier in a JMS selector, for this message.
     fn value(&self, name: &str) -> Option<Operand<'_>> {
         let SelectorInput(properties, jms) = self;
-        let own = match name {
-            "JMSXGroupID" | "amqp.group_id" => jms.group.map(|it| Operand::Text(it.into())),
+        let jms_field = match name {
+            "JMSXGroupID" | "amqp.group_id" => jms.group.map(|group| Operand::Text(group.into())),
             "JMSXGroupSeq" | "amqp.group_sequence" => {
-                jms.sequence.map(|it| Operand::Whole(it.cast_signed().into()))
+                jms.sequence.map(|sequence| Operand::Whole(sequence.cast_signed().into()))
             }
             "JMSTimestamp" | "amqp.creation_time" => {
-                jms.created_ms.map(|it| Operand::Whole(it.into()))
+                jms.created_ms.map(|ms| Operand::Whole(ms.into()))
             }
             _ => None,
         };
-        own.or_else(|| property(properties, name))
+        jms_field.or_else(|| selector_property(properties, name))
     }
 }
 
-/// The value of a property or a header in a selector. It knows the names of JMS, and the names that Qpid JMS translates them to.
-fn property<'a>(properties: &Properties<'a>, name: &str) -> Option<Operand<'a>> {
+/// Returns the value of a message property or header for a JMS selector. It knows the names of JMS, and the names that Qpid JMS translates them to.
+fn selector_property<'a>(properties: &Properties<'a>, name: &str) -> Option<Operand<'a>> {
     let bytes = match name {
         "JMSCorrelationID" | "amqp.correlation_id" => properties.correlation_id?,
         "JMSMessageID" | "amqp.message_id" => properties.message_id?,
         "JMSType" | "amqp.subject" => properties.kind?,
         "JMSXUserID" => properties.user_id?,
-        "JMSDeliveryMode" if properties.delivery_mode == Some(2) => b"PERSISTENT",
+        "JMSDeliveryMode" if properties.delivery_mode == Some(PERSISTENT) => b"PERSISTENT",
         "JMSDeliveryMode" => b"NON_PERSISTENT",
         "JMSPriority" | "amqp.priority" => {
-            return Some(Operand::Whole(properties.priority.unwrap_or(4).into()));
+            return Some(Operand::Whole(
+                properties.priority.unwrap_or(JMS_DEFAULT_PRIORITY).into(),
+            ));
         }
         "JMSTimestamp" | "amqp.creation_time" => {
             return Some(Operand::Whole(i128::from(properties.timestamp?) * 1_000));
         }
         _ => match properties.header(name)? {
             Value::Text(text) => text,
-            Value::Bool(it) => return Some(Operand::Boolean(it)),
-            Value::Integer(it, _) => return Some(Operand::Whole(it.into())),
-            Value::Float(it) => return Some(Operand::Fraction(it.into())),
-            Value::Double(it) => return Some(Operand::Fraction(it)),
+            Value::Bool(flag) => return Some(Operand::Boolean(flag)),
+            Value::Integer(integer, _) => return Some(Operand::Whole(integer.into())),
+            Value::Float(float) => return Some(Operand::Fraction(float.into())),
+            Value::Double(double) => return Some(Operand::Fraction(double)),
             _ => return None,
         },
     };
@@ -375,8 +419,8 @@ mod tests {
 
     #[test]
     fn a_header_cannot_pose_as_one_of_the_broker() {
-        let table: TableBuilder = [EXPIRES, DELIVER_AT, "mqtt.retain", REPLY_TO, "n"]
-            .map(|it| (it.as_bytes(), Value::long(1)))
+        let table: TableBuilder = [EXPIRES_HEADER, DELIVER_AT, "mqtt.retain", REPLY_TO, "n"]
+            .map(|name| (name.as_bytes(), Value::long(1)))
             .into_iter()
             .collect();
         let properties =
@@ -390,21 +434,24 @@ mod tests {
         };
 
         with_record(
-            |it| sent.push(it, Timestamp(1), &properties, &[]),
+            |batch| sent.append_to_batch(batch, Timestamp(1), &properties, &[]),
             |record| {
                 let names: Vec<_> =
-                    record.headers.map(|it| str::from_utf8(it.0).unwrap()).collect();
-                let escaped = [EXPIRES, DELIVER_AT, "mqtt.retain", REPLY_TO]
-                    .map(|it| format!("amqp.user.{it}"));
-                assert_eq!(names[..3], [EXCHANGE, PRIORITY, PROPERTIES]);
+                    record.headers.map(|header| str::from_utf8(header.0).unwrap()).collect();
+                let escaped = [EXPIRES_HEADER, DELIVER_AT, "mqtt.retain", REPLY_TO]
+                    .map(|name| format!("amqp.user.{name}"));
+                assert_eq!(names[..3], [EXCHANGE, PRIORITY_HEADER, PROPERTIES_HEADER]);
                 assert_eq!(names[3..7], escaped);
                 assert_eq!(names[7..], ["n"]);
                 assert_eq!(
-                    (DispatchInfo::of(&record).priority, DispatchInfo::of(&record).expires_ms),
+                    (
+                        DispatchInfo::from_record(&record).priority,
+                        DispatchInfo::from_record(&record).expires_ms
+                    ),
                     (3, None)
                 );
                 assert_eq!(
-                    format!("{:?}", Message::of(&record, Timestamp(1), "q")),
+                    format!("{:?}", Message::from_record(&record, Timestamp(1), "q")),
                     format!("{sent:?}")
                 );
             },
@@ -430,12 +477,14 @@ mod tests {
         .encode();
         let read = |headers: &[(&str, &str)]| {
             let headers = headers.iter().map(|(name, value)| (*name, Some(value.as_bytes())));
-            let headers = Vec::from_iter([(PROPERTIES, Some(&*stored))].into_iter().chain(headers));
+            let headers =
+                Vec::from_iter([(PROPERTIES_HEADER, Some(&*stored))].into_iter().chain(headers));
             let mut properties = Vec::new();
             with_record(
-                |it| _ = it.push(Timestamp(1), None, None, &headers),
+                |batch| _ = batch.push(Timestamp(1), None, None, &headers),
                 |record| {
-                    properties = Message::of(&record, Timestamp(1), "q").properties.into_owned();
+                    properties =
+                        Message::from_record(&record, Timestamp(1), "q").properties.into_owned();
                 },
             );
             properties
@@ -454,7 +503,8 @@ mod tests {
         let edited = read(&[(REPLY_TO, "b"), ("same", "1"), ("changed", "two"), ("added", "4")]);
         let edited = Properties::parse(&edited).unwrap();
         assert_eq!((edited.reply_to, edited.priority), (Some(&b"b"[..]), Some(3)));
-        let names = Vec::from_iter(edited.headers.unwrap().map(|it| str::from_utf8(it.0).unwrap()));
+        let names =
+            Vec::from_iter(edited.headers.unwrap().map(|header| str::from_utf8(header.0).unwrap()));
         assert_eq!(names, ["same", "list", "__TypeId__", "changed", "added"]);
         assert_eq!(
             [edited.header("same"), edited.header("changed")],
@@ -466,9 +516,9 @@ mod tests {
     fn the_last_of_two_equal_headers_counts() {
         let headers = [("a", Some(&b"first"[..])), ("b", None), ("a", Some(b"last"))];
         with_record(
-            |it| _ = it.push(Timestamp(1), None, None, &headers),
+            |batch| _ = batch.push(Timestamp(1), None, None, &headers),
             |record| {
-                let message = Message::of(&record, Timestamp(1), "q");
+                let message = Message::from_record(&record, Timestamp(1), "q");
                 let found = Vec::from_iter(message.parsed().headers.unwrap());
                 assert_eq!(found, [(&b"b"[..], Value::Void), (b"a", Value::text("last"))]);
             },
@@ -479,14 +529,14 @@ mod tests {
     fn what_does_not_fit_a_property_becomes_a_header() {
         let long = [b'x'; 256];
         let headers = [
-            (PROPERTIES, Some(&b"\xff"[..])),
+            (PROPERTIES_HEADER, Some(&b"\xff"[..])),
             (REPLY_TO, Some(&long)),
             (CONTENT_TYPE, Some(b"a/b")),
         ];
         with_record(
-            |it| _ = it.push(Timestamp(1), Some(b"\xff"), None, &headers),
+            |batch| _ = batch.push(Timestamp(1), Some(b"\xff"), None, &headers),
             |record| {
-                let message = Message::of(&record, Timestamp(2_500), "q");
+                let message = Message::from_record(&record, Timestamp(2_500), "q");
                 let properties = Properties::parse(&message.properties).unwrap();
                 assert_eq!(
                     (message.key, properties.timestamp, properties.content_type),

@@ -23,8 +23,8 @@ pub(crate) static DEAD_LETTERS: AtomicU64 = AtomicU64::new(0);
 static DROPPED: [AtomicU64; DropReason::ALL.len()] =
     [const { AtomicU64::new(0) }; DropReason::ALL.len()];
 
-/// The detail that is recorded for a drop when a full queue refuses a new message.
-pub(crate) const FULL: &str = "a full queue has refused it";
+/// The detail that is recorded for a drop when a full queue rejects a new message.
+pub(crate) const QUEUE_FULL_DETAIL: &str = "a full queue has refused it";
 
 /// Why a message is gone without an acknowledgement or a dead letter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,19 +52,24 @@ impl DropReason {
     ];
 
     /// Counts a number of messages as dropped for this reason.
-    pub(crate) fn count(self, messages: usize, about: DropDetails<'_>) {
-        if messages > 0 {
-            drops::note("amqp", DropReason::ALL[self as usize].1, messages as u64, about);
-            DROPPED[self as usize].fetch_add(messages as u64, Relaxed);
+    pub(crate) fn record_drops(self, message_count: usize, details: DropDetails<'_>) {
+        if message_count > 0 {
+            drops::note("amqp", DropReason::ALL[self as usize].1, message_count as u64, details);
+            DROPPED[self as usize].fetch_add(message_count as u64, Relaxed);
         }
     }
 
-    /// Counts a number of messages that the full queue with this name has refused.
-    pub(crate) fn count_refused(messages: usize, Name { host, local }: &Name) {
-        if messages > 0 {
-            let topic = topic_of(host, local);
-            DropReason::Full
-                .count(messages, DropDetails { topic: Some(&topic), ..DropDetails::detail(FULL) });
+    /// Counts a number of messages that the full queue with this name has rejected.
+    pub(crate) fn record_rejected_by_full_queue(
+        message_count: usize,
+        Name { host: vhost, local }: &Name,
+    ) {
+        if message_count > 0 {
+            let topic = topic_of(vhost, local);
+            DropReason::Full.record_drops(
+                message_count,
+                DropDetails { topic: Some(&topic), ..DropDetails::detail(QUEUE_FULL_DETAIL) },
+            );
         }
     }
 
@@ -83,11 +88,11 @@ pub static METRICS: &[Metric] = &[
     counter("walser_amqp_delivered", "Messages sent to AMQP and STOMP consumers.", |_, out| out.one(DELIVERED.load(Relaxed))),
     counter("walser_amqp_dead_letters", "Messages that queues sent to a dead-letter exchange.",
         |_, out| out.one(DEAD_LETTERS.load(Relaxed))),
-    counter("walser_amqp_dropped", "Messages that no queue took, or that a queue gave up without a dead letter.", dropped)
+    counter("walser_amqp_dropped", "Messages that no queue took, or that a queue gave up without a dead letter.", write_dropped_samples)
         .panel("AMQP drops", "reason"),
 ];
 
-fn dropped(scrape: &Scrape, out: &mut Samples<'_>) {
+fn write_dropped_samples(scrape: &Scrape, out: &mut Samples<'_>) {
     scrape.waiting_dropped(out, Reader::Queue);
     for (reason, label) in DropReason::ALL {
         out.add(&[("reason", label)], reason.total());

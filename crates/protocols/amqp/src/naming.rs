@@ -3,11 +3,12 @@
 pub use broker::topology::naming::{escaped_host, exchange_resource, topic_of};
 
 /// Consuming this queue, and naming it in `reply-to`, gets replies that are stored nowhere.
+#[deprecated = "RN:pub:3587511:REPLY_QUEUE:DIRECT_REPLY_QUEUE"]
 pub const REPLY_QUEUE: &str = "amq.rabbitmq.reply-to";
 /// The name of the default exchange in patterns and in the management API.
-pub(crate) const DEFAULT_EXCHANGE: &str = "amq.default";
+pub(crate) const DEFAULT_EXCHANGE_ALIAS: &str = "amq.default";
 
-/// The release of RabbitMQ whose management API and metrics Walser follows. NServiceBus refuses old ones.
+/// The release of RabbitMQ whose management API and metrics Walser follows. NServiceBus rejects old ones.
 pub const RABBITMQ_VERSION: &str = "4.2.0";
 
 /// The name of a node for RabbitMQ's tools.

@@ -12,35 +12,35 @@ use broker::topology::DEFAULT_HOST;
 use gateway::Gateway;
 use insight::permission::{PermissionQuery, Verdict};
 
-use crate::naming::{DEFAULT_EXCHANGE, escaped_host, exchange_resource, topic_of};
+use crate::naming::{DEFAULT_EXCHANGE_ALIAS, escaped_host, exchange_resource, topic_of};
 
 /// A queue or an exchange, as ACLs see it.
-pub(crate) struct Protected<'a> {
-    escaped_host: String,
+pub(crate) struct AclTarget<'a> {
+    escaped_vhost: String,
     /// The name that patterns are tried on.
-    matched: &'a str,
+    pattern_subject: &'a str,
     /// Its name in ordinary ACLs.
     pub(crate) resource: String,
 }
 
-impl<'a> Protected<'a> {
-    pub(crate) fn queue(host: &str, name: &'a str) -> Protected<'a> {
-        Protected {
-            escaped_host: escaped_host(host),
-            matched: name,
-            resource: topic_of(host, name),
+impl<'a> AclTarget<'a> {
+    pub(crate) fn queue(vhost: &str, name: &'a str) -> AclTarget<'a> {
+        AclTarget {
+            escaped_vhost: escaped_host(vhost),
+            pattern_subject: name,
+            resource: topic_of(vhost, name),
         }
     }
 
-    /// A queue that is reached through the default exchange. For patterns, that exchange counts.
-    pub(crate) fn queue_as_destination(host: &str, name: &'a str) -> Protected<'a> {
-        Protected { matched: DEFAULT_EXCHANGE, ..Protected::queue(host, name) }
+    /// A queue that is reached through the default exchange. RabbitMQ's permission patterns are then matched against the name of that exchange.
+    pub(crate) fn queue_as_destination(vhost: &str, name: &'a str) -> AclTarget<'a> {
+        AclTarget { pattern_subject: DEFAULT_EXCHANGE_ALIAS, ..AclTarget::queue(vhost, name) }
     }
 
-    pub(crate) fn exchange(host: &str, name: &'a str) -> Protected<'a> {
-        let matched = if name.is_empty() { DEFAULT_EXCHANGE } else { name };
-        let resource = exchange_resource(host, name);
-        Protected { escaped_host: escaped_host(host), matched, resource }
+    pub(crate) fn exchange(vhost: &str, name: &'a str) -> AclTarget<'a> {
+        let pattern_subject = if name.is_empty() { DEFAULT_EXCHANGE_ALIAS } else { name };
+        let resource = exchange_resource(vhost, name);
+        AclTarget { escaped_vhost: escaped_host(vhost), pattern_subject, resource }
     }
 }
 
@@ -48,58 +48,70 @@ impl<'a> Protected<'a> {
 #[derive(Clone, Copy)]
 pub(crate) struct Permissions<'a> {
     pub(crate) gateway: &'a Gateway,
-    pub(crate) who: (&'a str, IpAddr),
+    pub(crate) principal_and_address: (&'a str, IpAddr),
 }
 
 impl Permissions<'_> {
-    /// Decides about a request on a queue or an exchange.
-    pub(crate) fn decide(self, action: Action, target: &Protected<'_>) -> Decision {
-        let direct = self.by_acls(action, &target.resource);
-        if direct.is_allowed() {
-            return direct;
+    /// Decides whether the user may perform an action on a queue or an exchange.
+    ///
+    /// An ordinary ACL that allows it comes first. Then the permission to create counts, which also implies describing. Last comes an ACL with a regular expression, which represents a RabbitMQ permission.
+    pub(crate) fn decide(self, action: Action, target: &AclTarget<'_>) -> Decision {
+        let acl_decision = self.decide_by_acls(action, &target.resource);
+        if acl_decision.is_allowed() {
+            return acl_decision;
         }
 
-        let (principal, address) = self.who;
+        let (principal, address) = self.principal_and_address;
         let resource = Resource::topic(&target.resource);
-        let as_creator = match action {
+        let creator_decision = match action {
             Action::Create => self.gateway.guard().explain(principal, address, action, resource),
             // A declaration would reveal as much as a passive one.
-            Action::Describe => self.by_acls(Action::Create, &target.resource),
+            Action::Describe => self.decide_by_acls(Action::Create, &target.resource),
             _ => Decision::NoRule,
         };
-        if as_creator.is_allowed() {
-            return as_creator;
+        if creator_decision.is_allowed() {
+            return creator_decision;
         }
-        self.pattern_for(action, target).map_or(direct, Decision::Rule)
+        self.allowing_pattern_acl(action, target).map_or(acl_decision, Decision::Rule)
     }
 
-    /// What the ordinary ACLs on a resource say.
-    pub(crate) fn by_acls(self, action: Action, resource: &str) -> Decision {
-        self.gateway.guard().explain_acls(self.who, action, Resource::topic(resource))
+    /// Returns what the ordinary ACLs on a resource say.
+    pub(crate) fn decide_by_acls(self, action: Action, resource: &str) -> Decision {
+        self.gateway.guard().explain_acls(
+            self.principal_and_address,
+            action,
+            Resource::topic(resource),
+        )
     }
 
     /// Whether an ACL on a resource explicitly denies the action.
     pub(crate) fn is_denied(self, action: Action, resource: &str) -> bool {
-        matches!(self.by_acls(action, resource), Decision::Rule(rule) if !rule.allows)
+        matches!(self.decide_by_acls(action, resource), Decision::Rule(acl) if !acl.allows)
     }
 
-    /// The ACL with a pattern that allows an action. None does if the resource is denied, or
-    /// belongs to another protocol.
-    pub(crate) fn pattern_for(self, action: Action, target: &Protected<'_>) -> Option<Acl> {
+    /// Returns the ACL with a regular expression (a RabbitMQ permission) that allows an action on a queue or an exchange. `None` also if an ordinary ACL denies the action, or if the topic belongs to another protocol.
+    pub(crate) fn allowing_pattern_acl(
+        self,
+        action: Action,
+        target: &AclTarget<'_>,
+    ) -> Option<Acl> {
         let policy = self.gateway.guard().policy();
-        let acl =
-            policy.acls().allowing_amqp(self.who, action, &target.escaped_host, target.matched)?;
-        let is_barred =
-            self.is_denied(action, &target.resource) || is_foreign(self.gateway, &target.resource);
+        let acl = policy.acls().allowing_amqp(
+            self.principal_and_address,
+            action,
+            &target.escaped_vhost,
+            target.pattern_subject,
+        )?;
+        let is_barred = self.is_denied(action, &target.resource)
+            || is_other_protocol_topic(self.gateway, &target.resource);
         (!is_barred).then(|| acl.clone())
     }
 
-    /// Whether the user may connect to a virtual host. As in RabbitMQ, a user who has only ACLs
-    /// with patterns needs one for that virtual host. Users with other ACLs may enter any.
-    pub(crate) fn may_enter(self, host: &str) -> bool {
+    /// Whether the user may connect to a virtual host. As in RabbitMQ, a user whose ACLs are all RabbitMQ permissions (regular expressions) needs one for that virtual host. Users with ordinary ACLs may enter any.
+    pub(crate) fn can_access_vhost(self, vhost: &str) -> bool {
         let policy = self.gateway.guard().policy();
-        let (principal, _) = self.who;
-        let is_other = |acl: &Acl| {
+        let (principal, _) = self.principal_and_address;
+        let is_ordinary_allow = |acl: &Acl| {
             acl.allows
                 && acl.amqp().is_none()
                 && acl.names().or(acl.subjects()).is_none()
@@ -107,36 +119,40 @@ impl Permissions<'_> {
                 && matches!(acl.action, Action::All | Action::Read | Action::Write | Action::Create)
         };
 
+        // The default exchange, whose name is empty, stands for its virtual host.
         policy.acls().amqp_of(principal).next().is_none()
-            || self.pattern_for(Action::Describe, &Protected::exchange(host, "")).is_some()
+            || self
+                .allowing_pattern_acl(Action::Describe, &AclTarget::exchange(vhost, ""))
+                .is_some()
             || self.gateway.config().security.super_users.iter().any(|user| user == principal)
             || self.gateway.guard().is_open()
-            || policy.acls().iter().any(is_other)
+            || policy.acls().iter().any(is_ordinary_allow)
     }
 
     /// The ACL that denies purging the queue on a topic. Without one, reading includes purging, as
     /// in RabbitMQ.
-    pub(crate) fn purge_denial(self, topic: &str) -> Option<Acl> {
-        match self.by_acls(Action::Read, &format!("{PURGES}{topic}")) {
-            Decision::Rule(rule) if !rule.allows && rule.name.starts_with(PURGES) => Some(rule),
+    pub(crate) fn purge_deny_acl(self, topic: &str) -> Option<Acl> {
+        match self.decide_by_acls(Action::Read, &format!("{PURGES}{topic}")) {
+            Decision::Rule(acl) if !acl.allows && acl.name.starts_with(PURGES) => Some(acl),
             _ => None,
         }
     }
 
-    /// Follows a request from the opening of its connection to its queue or exchange.
-    fn test(self, action: Action, host: &str, target: &Protected<'_>) -> Verdict {
-        if !self.may_enter(host) {
+    /// Explains for `walser acl test` whether a request would be allowed: first the connection to the virtual host, then the action on the queue or exchange.
+    fn explain_access(self, action: Action, vhost: &str, target: &AclTarget<'_>) -> Verdict {
+        if !self.can_access_vhost(vhost) {
             return Verdict::refused(format!(
-                "the user has no pattern for the virtual host {host}"
+                "the user has no pattern for the virtual host {vhost}"
             ));
         }
         self.decide(action, target).into()
     }
 
-    fn test_queue(self, action: Action, host: &str, name: &str) -> Verdict {
-        let mut verdict = self.test(action, host, &Protected::queue(host, name));
+    /// Explains for `walser acl test` whether an action on a queue would be allowed. For `write` the verdict is about publishing, with a note if binding differs.
+    fn explain_queue_access(self, action: Action, vhost: &str, name: &str) -> Verdict {
+        let mut verdict = self.explain_access(action, vhost, &AclTarget::queue(vhost, name));
         let image = self.gateway.image();
-        let queue = image.topology().queue(host, name);
+        let queue = image.topology().queue(vhost, name);
         let is_exclusive = queue.is_some_and(|queue| queue.declared.owner.is_some());
         if verdict.allowed && is_exclusive {
             verdict = Decision::ExclusiveQueue.into();
@@ -146,63 +162,73 @@ impl Permissions<'_> {
         }
 
         // Publishing and binding both need `write`, but only the second is a use of the queue.
-        let mut sending = self.test(action, host, &Protected::queue_as_destination(host, name));
-        if sending.allowed != verdict.allowed {
+        let mut publish_verdict =
+            self.explain_access(action, vhost, &AclTarget::queue_as_destination(vhost, name));
+        if publish_verdict.allowed != verdict.allowed {
             let may = if verdict.allowed { "may" } else { "may not" };
-            sending.reason +=
+            publish_verdict.reason +=
                 &format!("; that is for publishing, and the user {may} bind the queue");
         }
-        sending
+        publish_verdict
     }
 }
 
-/// Whether a topic has, or will have, the records of another protocol.
-pub(crate) fn is_foreign(gateway: &Gateway, topic: &str) -> bool {
+/// Whether a topic has, or will have, the records of another protocol than AMQP or STOMP.
+pub(crate) fn is_other_protocol_topic(gateway: &Gateway, topic: &str) -> bool {
     let image = gateway.image();
-    let is_queue = |id| image.topology().queue_of(id).is_some_and(|queue| queue.owns_topic);
-    image.topic(topic).is_some_and(|found| !is_queue(found.id))
-        || gateway.config().mqtt.rules().any(|rule| *rule.topic == *topic)
+    let is_owned_by_queue =
+        |id| image.topology().queue_of(id).is_some_and(|queue| queue.owns_topic);
+    image.topic(topic).is_some_and(|topic_image| !is_owned_by_queue(topic_image.id))
+        || gateway.config().mqtt.rules().any(|mapping| *mapping.topic == *topic)
 }
 
-/// Answers a permission check about a queue, an exchange or a purge. `None` for other resources.
-pub(crate) fn test(gateway: &Gateway, query: &PermissionQuery) -> Option<Verdict> {
-    let permissions = Permissions { gateway, who: query.who() };
+/// Handles `walser acl test` for a queue, an exchange or the purge of a queue. `None` for other resources.
+pub(crate) fn explain_permission(gateway: &Gateway, query: &PermissionQuery) -> Option<Verdict> {
+    let permissions = Permissions { gateway, principal_and_address: query.who() };
     let image = gateway.image();
     let topology = image.topology();
 
     if let Some(topic) = query.topic_after(PURGES) {
         let queue = image.topic(topic).and_then(|topic| topology.queue_of(topic.id));
         let name = queue.map(|queue| &queue.declared.name);
-        let (host, name) = name.map_or((DEFAULT_HOST, topic), |name| (&name.host, &name.local));
-        let reading = permissions.test_queue(Action::Read, host, name);
-        let denial = permissions.purge_denial(topic).filter(|_| reading.allowed);
-        return Some(denial.map_or(reading, |rule| Decision::Rule(rule).into()));
+        let (vhost, name) = name.map_or((DEFAULT_HOST, topic), |name| (&name.host, &name.local));
+        let read_verdict = permissions.explain_queue_access(Action::Read, vhost, name);
+        let denial = permissions.purge_deny_acl(topic).filter(|_| read_verdict.allowed);
+        return Some(denial.map_or(read_verdict, |acl| Decision::Rule(acl).into()));
     }
 
-    if let Some((escaped, name)) = query.resource().exchange() {
-        let host = unescaped_host(escaped);
-        return Some(permissions.test(query.action, &host, &Protected::exchange(&host, name)));
+    if let Some((escaped_vhost, name)) = query.resource().exchange() {
+        let vhost = unescape_vhost(escaped_vhost);
+        return Some(permissions.explain_access(
+            query.action,
+            &vhost,
+            &AclTarget::exchange(&vhost, name),
+        ));
     }
 
-    let (host, name) = query.topic_after(AMQP)?.split_once('/')?;
-    let host = if host.is_empty() { DEFAULT_HOST } else { host };
-    if topology.queue(host, name).is_none() && topology.exchange(host, name).is_some() {
-        return Some(permissions.test(query.action, host, &Protected::exchange(host, name)));
+    let (vhost, name) = query.topic_after(AMQP)?.split_once('/')?;
+    let vhost = if vhost.is_empty() { DEFAULT_HOST } else { vhost };
+    if topology.queue(vhost, name).is_none() && topology.exchange(vhost, name).is_some() {
+        return Some(permissions.explain_access(
+            query.action,
+            vhost,
+            &AclTarget::exchange(vhost, name),
+        ));
     }
-    Some(permissions.test_queue(query.action, host, name))
+    Some(permissions.explain_queue_access(query.action, vhost, name))
 }
 
-/// The inverse of [`escaped_host`].
-fn unescaped_host(escaped: &str) -> String {
+/// Decodes the name of a virtual host from its form in ACLs. There, `-` and two hex digits stand for a byte, and the default virtual host is empty.
+fn unescape_vhost(escaped: &str) -> String {
     if escaped.is_empty() {
         return DEFAULT_HOST.to_owned();
     }
 
     let mut parts = escaped.split('-');
     let mut bytes = Vec::from(parts.next().unwrap_or_default());
-    for (code, plain) in parts.filter_map(|part| part.split_at_checked(2)) {
-        bytes.extend(u8::from_str_radix(code, 16).ok());
-        bytes.extend(plain.bytes());
+    for (hex_digits, literal) in parts.filter_map(|part| part.split_at_checked(2)) {
+        bytes.extend(u8::from_str_radix(hex_digits, 16).ok());
+        bytes.extend(literal.bytes());
     }
     String::from_utf8_lossy(&bytes).into_owned()
 }

@@ -17,39 +17,44 @@ use http::routes::{Additions, Need, Route};
 
 use crate::admin::LISTED_MAX;
 use crate::agent::AmqpAgent;
-use crate::driver::census::{self, Process};
+use crate::driver::node_stats::{self, ProcessStats};
 use crate::driver::rpc::Depth;
-use crate::driver::traffic::{Event, Subject, Totals};
+use crate::driver::traffic::{MessageEvent, MessageStats, StatsSubject};
 use crate::naming::{RABBITMQ_VERSION, node_name};
 
 /// A metric of queues: its name, the family that selects it under `detailed`, and its value.
 type QueueMetric = (&'static str, &'static str, fn(&Depth) -> i64);
 
-const OF_QUEUES: [QueueMetric; 4] = [
-    ("queue_messages_ready", "queue_coarse_metrics", |it| it.ready),
-    ("queue_messages_unacked", "queue_coarse_metrics", |it| it.unacknowledged),
-    ("queue_messages", "queue_coarse_metrics", |it| it.ready + it.unacknowledged),
-    ("queue_consumers", "queue_consumer_count", |it| {
-        it.consumers.len().try_into().unwrap_or(i64::MAX)
+const QUEUE_METRICS: [QueueMetric; 4] = [
+    ("queue_messages_ready", "queue_coarse_metrics", |depth| depth.ready),
+    ("queue_messages_unacked", "queue_coarse_metrics", |depth| depth.unacknowledged),
+    ("queue_messages", "queue_coarse_metrics", |depth| depth.ready + depth.unacknowledged),
+    ("queue_consumers", "queue_consumer_count", |depth| {
+        depth.consumers.len().try_into().unwrap_or(i64::MAX)
     }),
 ];
 
 /// The counters `rabbitmq_global_messages_*_total`, and the events that each adds up.
-const OF_MESSAGES: [(&str, &[Event]); 11] = [
-    ("received", &[Event::Published]),
-    ("confirmed", &[Event::Confirmed]),
-    ("unroutable_returned", &[Event::Returned]),
+const MESSAGE_COUNTERS: [(&str, &[MessageEvent]); 11] = [
+    ("received", &[MessageEvent::Published]),
+    ("confirmed", &[MessageEvent::Confirmed]),
+    ("unroutable_returned", &[MessageEvent::Returned]),
     (
         "delivered",
-        &[Event::Delivered, Event::DeliveredWithoutAck, Event::Fetched, Event::FetchedWithoutAck],
+        &[
+            MessageEvent::Delivered,
+            MessageEvent::DeliveredWithoutAck,
+            MessageEvent::Fetched,
+            MessageEvent::FetchedWithoutAck,
+        ],
     ),
-    ("delivered_consume_manual_ack", &[Event::Delivered]),
-    ("delivered_consume_auto_ack", &[Event::DeliveredWithoutAck]),
-    ("delivered_get_manual_ack", &[Event::Fetched]),
-    ("delivered_get_auto_ack", &[Event::FetchedWithoutAck]),
-    ("get_empty", &[Event::FetchedNothing]),
-    ("redelivered", &[Event::Redelivered]),
-    ("acknowledged", &[Event::Acknowledged]),
+    ("delivered_consume_manual_ack", &[MessageEvent::Delivered]),
+    ("delivered_consume_auto_ack", &[MessageEvent::DeliveredWithoutAck]),
+    ("delivered_get_manual_ack", &[MessageEvent::Fetched]),
+    ("delivered_get_auto_ack", &[MessageEvent::FetchedWithoutAck]),
+    ("get_empty", &[MessageEvent::FetchedNothing]),
+    ("redelivered", &[MessageEvent::Redelivered]),
+    ("acknowledged", &[MessageEvent::Acknowledged]),
 ];
 
 /// The path of a scrape.
@@ -60,12 +65,13 @@ enum Endpoint {
     Detailed,
 }
 
-/// What a server needs to serve these metrics alone.
+/// Returns what an HTTP server needs to serve only RabbitMQ's Prometheus metrics: their routes, and their format of errors.
 #[must_use]
 pub fn additions() -> Additions {
-    Additions { foreign_routes: vec![routes], alone: Some(failure), ..Additions::default() }
+    Additions { foreign_routes: vec![routes], alone: Some(error_response), ..Additions::default() }
 }
 
+/// Returns the routes of RabbitMQ's three Prometheus endpoints.
 fn routes() -> Vec<Route> {
     let route = |(path, endpoint)| {
         let handler = Box::new(move |call, _| Box::pin(scrape(call, endpoint)) as _);
@@ -86,7 +92,7 @@ fn routes() -> Vec<Route> {
     .into()
 }
 
-fn failure(Error { code, message, .. }: Error) -> Response {
+fn error_response(Error { code, message, .. }: Error) -> Response {
     let mut response = typed("text/plain; charset=utf-8", message.into());
     *response.status_mut() = code.status();
     response
@@ -94,10 +100,15 @@ fn failure(Error { code, message, .. }: Error) -> Response {
 
 /// A page in the text format of Prometheus.
 #[derive(Default)]
-struct Page(String);
+struct MetricsPage(String);
 
-impl Page {
-    fn family<V: Display>(&mut self, name: &str, samples: impl IntoIterator<Item = (String, V)>) {
+impl MetricsPage {
+    /// Writes a metric with the prefix `rabbitmq_`. Each sample has its formatted labels and its value.
+    fn write_family<V: Display>(
+        &mut self,
+        name: &str,
+        samples: impl IntoIterator<Item = (String, V)>,
+    ) {
         let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
         _ = writeln!(self.0, "# TYPE rabbitmq_{name} {kind}");
         for (labels, value) in samples {
@@ -106,12 +117,13 @@ impl Page {
     }
 
     /// A metric without labels. An unknown value has no sample.
-    fn single(&mut self, name: &str, value: Option<impl Display>) {
-        self.family(name, value.map(|it| (String::new(), it)));
+    fn write_unlabeled(&mut self, name: &str, value: Option<impl Display>) {
+        self.write_family(name, value.map(|value| (String::new(), value)));
     }
 }
 
-fn labels(pairs: &[(&str, &str)]) -> String {
+/// Formats label names and values as `{name="value",...}`, with Prometheus's escapes.
+fn format_labels(pairs: &[(&str, &str)]) -> String {
     let escape =
         |value: &str| value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
     format!(
@@ -121,51 +133,56 @@ fn labels(pairs: &[(&str, &str)]) -> String {
     )
 }
 
+/// Renders the metrics of this node for one of RabbitMQ's Prometheus endpoints. `Detailed` has only the queue metrics that the query selects by `vhost` and `family`.
 async fn scrape(call: Call, endpoint: Endpoint) -> Result<Response> {
     let agent = AmqpAgent::new(call.agent.clone());
     let query: Vec<(String, String)> = http::exchange::query(&call.head)?;
-    let asked =
-        |name: &str| Vec::from_iter(query.iter().filter(|it| it.0 == name).map(|it| it.1.as_str()));
+    let query_values = |name: &str| {
+        Vec::from_iter(
+            query.iter().filter(|(key, _)| key == name).map(|(_, value_of)| value_of.as_str()),
+        )
+    };
 
-    let mut page = Page::default();
-    add_identity(&mut page, &agent, endpoint);
-    let mut queues = led_queues(&agent);
+    let mut page = MetricsPage::default();
+    write_identity_metrics(&mut page, &agent, endpoint);
+    let mut queues = locally_led_queues(&agent);
     if endpoint == Endpoint::Detailed {
-        let hosts = asked("vhost");
-        queues.retain(|it| hosts.is_empty() || hosts.contains(&&*it.declared.name.host));
-        let depths = depths(&agent, queues).await;
-        for (name, _, value) in
-            OF_QUEUES.into_iter().filter(|(_, family, _)| asked("family").contains(family))
+        let vhosts = query_values("vhost");
+        queues.retain(|queue| vhosts.is_empty() || vhosts.contains(&&*queue.declared.name.host));
+        let queue_depths = count_queues(&agent, queues).await;
+        for (name, _, value_of) in QUEUE_METRICS
+            .into_iter()
+            .filter(|(_, family, _)| query_values("family").contains(family))
         {
-            page.family(
+            page.write_family(
                 &format!("detailed_{name}"),
-                depths.iter().map(|(labels, depth)| (labels.clone(), value(depth))),
+                queue_depths.iter().map(|(labels, depth)| (labels.clone(), value_of(depth))),
             );
         }
     } else {
-        add_node(&mut page, &agent).await?;
-        add_traffic(&mut page, &agent);
+        write_node_metrics(&mut page, &agent).await?;
+        write_traffic_metrics(&mut page, &agent);
         let queue_count = queues.len();
-        page.single("queues", Some(queue_count));
-        let depths = depths(&agent, queues).await;
-        for (name, _, value) in OF_QUEUES {
+        page.write_unlabeled("queues", Some(queue_count));
+        let queue_depths = count_queues(&agent, queues).await;
+        for (name, _, value_of) in QUEUE_METRICS {
             if endpoint == Endpoint::PerObject {
-                page.family(
+                page.write_family(
                     name,
-                    depths.iter().map(|(labels, depth)| (labels.clone(), value(depth))),
+                    queue_depths.iter().map(|(labels, depth)| (labels.clone(), value_of(depth))),
                 );
             } else {
                 // A sum that lacks a queue would look like a drop.
-                let sum = depths.iter().map(|(_, depth)| value(depth)).sum::<i64>();
-                page.single(name, (depths.len() == queue_count).then_some(sum));
+                let sum = queue_depths.iter().map(|(_, depth)| value_of(depth)).sum::<i64>();
+                page.write_unlabeled(name, (queue_depths.len() == queue_count).then_some(sum));
             }
         }
     }
     Ok(typed("text/plain; version=0.0.4; charset=utf-8", page.0.into()))
 }
 
-/// Dashboards join every other metric with these.
-fn add_identity(page: &mut Page, agent: &AmqpAgent, endpoint: Endpoint) {
+/// Writes RabbitMQ's `identity_info` and `build_info`. Dashboards join every other metric with these.
+fn write_identity_metrics(page: &mut MetricsPage, agent: &AmqpAgent, endpoint: Endpoint) {
     let image = agent.gateway().image();
     let cluster = image.cluster_id().to_string();
     let endpoint = match endpoint {
@@ -173,99 +190,110 @@ fn add_identity(page: &mut Page, agent: &AmqpAgent, endpoint: Endpoint) {
         Endpoint::PerObject => "per-object",
         Endpoint::Detailed => "detailed",
     };
-    let identity = labels(&[
+    let identity = format_labels(&[
         ("rabbitmq_node", &node_name(agent.gateway().node())),
         ("rabbitmq_cluster", &cluster),
         ("rabbitmq_cluster_permanent_id", &cluster),
         ("rabbitmq_endpoint", endpoint),
     ]);
-    page.family("identity_info", [(identity, 1)]);
-    let build = labels(&[
+    page.write_family("identity_info", [(identity, 1)]);
+    let build = format_labels(&[
         ("rabbitmq_version", RABBITMQ_VERSION),
         ("product_name", "Walser"),
         ("product_version", env!("CARGO_PKG_VERSION")),
     ]);
-    page.family("build_info", [(build, 1)]);
+    page.write_family("build_info", [(build, 1)]);
 }
 
-async fn add_node(page: &mut Page, agent: &AmqpAgent) -> Result<()> {
-    let routing = agent.routing.clone();
-    let process: Process = env::blocking(move || census::process(&routing))
-        .await
-        .map_err(|it| Code::Unavailable.says(it))?;
-    page.single("erlang_uptime_seconds", Some(process.uptime.as_secs()));
-    page.single("process_resident_memory_bytes", process.resident_bytes);
-    page.single("resident_memory_limit_bytes", process.memory_bytes_max);
-    page.single("process_open_fds", process.open_files);
-    page.single("process_max_fds", process.open_files_max);
-    page.single("disk_space_available_limit_bytes", process.disk_reserve_bytes);
-    page.single("alarms_memory_used_watermark", Some(u8::from(process.lacks_memory)));
+/// Writes this node's process, disk and cluster metrics under RabbitMQ's names.
+async fn write_node_metrics(page: &mut MetricsPage, agent: &AmqpAgent) -> Result<()> {
+    let queue_manager = agent.queue_manager.clone();
+    let process: ProcessStats =
+        env::blocking(move || node_stats::read_process_stats(&queue_manager))
+            .await
+            .map_err(|error| Code::Unavailable.says(error))?;
+    page.write_unlabeled("erlang_uptime_seconds", Some(process.uptime.as_secs()));
+    page.write_unlabeled("process_resident_memory_bytes", process.resident_bytes);
+    page.write_unlabeled("resident_memory_limit_bytes", process.memory_bytes_max);
+    page.write_unlabeled("process_open_fds", process.open_files);
+    page.write_unlabeled("process_max_fds", process.open_files_max);
+    page.write_unlabeled("disk_space_available_limit_bytes", process.disk_reserve_bytes);
+    page.write_unlabeled("alarms_memory_used_watermark", Some(u8::from(process.lacks_memory)));
 
     let gateway = agent.gateway();
-    let survey = gateway.surveyor().survey().await;
-    let disks = survey.nodes.get(&gateway.node()).map_or(&[][..], |node| &node.disks);
-    page.single(
+    let cluster_stats = gateway.surveyor().survey().await;
+    let disks = cluster_stats.nodes.get(&gateway.node()).map_or(&[][..], |node| &node.disks);
+    page.write_unlabeled(
         "disk_space_available_bytes",
         disks.iter().filter_map(|disk| disk.free_bytes).min(),
     );
-    page.single(
+    page.write_unlabeled(
         "alarms_free_disk_space_watermark",
         Some(u8::from(disks.iter().any(|disk| disk.is_full))),
     );
 
     let image = gateway.image();
-    let others = image.brokers().filter(|it| it.id != gateway.node());
-    let is_cut_off = agent.routing.node().is_cut_off();
-    page.single(
+    let peers = image.brokers().filter(|broker| broker.id != gateway.node());
+    let is_cut_off = agent.queue_manager.node().is_cut_off();
+    page.write_unlabeled(
         "unreachable_cluster_peers_count",
-        Some(others.filter(|it| it.fenced || is_cut_off).count()),
+        Some(peers.filter(|broker| broker.fenced || is_cut_off).count()),
     );
     Ok(())
 }
 
-fn add_traffic(page: &mut Page, agent: &AmqpAgent) {
-    let clients = census::local_clients(&agent.routing);
+/// Writes the numbers of this node's connections, channels and consumers, and its message counters over all virtual hosts.
+fn write_traffic_metrics(page: &mut MetricsPage, agent: &AmqpAgent) {
+    let clients = node_stats::local_clients(&agent.queue_manager);
     let channels = || clients.iter().flat_map(|client| &client.channels);
-    page.single("connections", Some(clients.len()));
-    page.single("channels", Some(channels().count()));
-    page.single(
+    page.write_unlabeled("connections", Some(clients.len()));
+    page.write_unlabeled("channels", Some(channels().count()));
+    page.write_unlabeled(
         "consumers",
         Some(channels().map(|channel| channel.consumers.len()).sum::<usize>()),
     );
 
-    let mut totals = Totals::default();
-    for host in agent.hosts() {
-        totals.add(&agent.routing.traffic.totals(&Subject::Host(host)).unwrap_or_default());
+    let mut totals = MessageStats::default();
+    for vhost in agent.hosts() {
+        totals.add(
+            &agent.queue_manager.traffic.stats_of(&StatsSubject::Vhost(vhost)).unwrap_or_default(),
+        );
     }
-    let mut counter =
-        |name: &str, count: u64| page.single(&format!("global_messages_{name}_total"), Some(count));
-    for (name, events) in OF_MESSAGES {
+    let mut counter = |name: &str, count: u64| {
+        page.write_unlabeled(&format!("global_messages_{name}_total"), Some(count));
+    };
+    for (name, events) in MESSAGE_COUNTERS {
         counter(name, events.iter().map(|event| totals.count(*event)).sum());
     }
-    let unroutable = totals.count(Event::Unroutable);
-    counter("routed", totals.count(Event::Published).saturating_sub(unroutable));
-    counter("unroutable_dropped", unroutable.saturating_sub(totals.count(Event::Returned)));
+    let unroutable = totals.count(MessageEvent::Unroutable);
+    counter("routed", totals.count(MessageEvent::Published).saturating_sub(unroutable));
+    counter("unroutable_dropped", unroutable.saturating_sub(totals.count(MessageEvent::Returned)));
 }
 
-/// The queues whose first partition this node leads, as far as the caller may see them.
-fn led_queues(agent: &AmqpAgent) -> Vec<Arc<Queue>> {
+/// Returns the queues whose first partition this node leads, as far as the caller may describe them.
+fn locally_led_queues(agent: &AmqpAgent) -> Vec<Arc<Queue>> {
     let image = agent.gateway().image();
     let leader = |queue: &Queue| image.topic_by_id(queue.topic)?.partition(0)?.leader;
-    let led = image.topology().queues().filter(|it| leader(it) == Some(agent.gateway().node()));
-    led.filter(|it| agent.sees_queue(&it.declared.name.host, &it.declared.name.local))
+    let local_queues =
+        image.topology().queues().filter(|queue| leader(queue) == Some(agent.gateway().node()));
+    local_queues
+        .filter(|queue| {
+            agent.can_describe_queue(&queue.declared.name.host, &queue.declared.name.local)
+        })
         .cloned()
         .collect()
 }
 
-/// The labels and the depth of each queue that can be counted.
-async fn depths(agent: &AmqpAgent, queues: Vec<Arc<Queue>>) -> Vec<(String, Depth)> {
-    let counting = Vec::from_iter(queues.into_iter().map(|queue| agent.view(queue)));
-    let views: Vec<_> = stream::iter(counting).buffered(LISTED_MAX).collect().await;
-    let counted = views.into_iter().filter_map(|view| {
+/// Returns the Prometheus labels and the message counts of each queue whose leaders respond.
+async fn count_queues(agent: &AmqpAgent, queues: Vec<Arc<Queue>>) -> Vec<(String, Depth)> {
+    let pending_views =
+        Vec::from_iter(queues.into_iter().map(|queue| agent.build_queue_view(queue)));
+    let views: Vec<_> = stream::iter(pending_views).buffered(LISTED_MAX).collect().await;
+    let samples = views.into_iter().filter_map(|view| {
         Some((
-            labels(&[("vhost", &view.definition.vhost), ("queue", &view.definition.name)]),
+            format_labels(&[("vhost", &view.definition.vhost), ("queue", &view.definition.name)]),
             view.depth?,
         ))
     });
-    counted.collect()
+    samples.collect()
 }

@@ -5,8 +5,8 @@ pub mod codec;
 mod connection;
 mod exception;
 mod handshake;
-mod terms;
+mod setup;
 
-pub(crate) use handshake::open;
+pub(crate) use handshake::run_handshake;
 
 pub(crate) const HEADER: [u8; 8] = *b"AMQP\0\0\x09\x01";

@@ -5,12 +5,13 @@
 mod address;
 mod connection;
 mod failure;
+mod field_index;
 pub mod frames;
 mod handshake;
 mod management;
 pub mod message;
 mod session;
-mod terms;
+mod setup;
 pub mod types;
 
-pub(crate) use handshake::open;
+pub(crate) use handshake::run_handshake;

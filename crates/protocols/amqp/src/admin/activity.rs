@@ -1,4 +1,4 @@
-//! What a queue does now: its rates, and what each consumer holds.
+//! The message rates of a queue, and the unacknowledged messages of each consumer.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use gateway::{Result, incomplete, unavailable};
 use serde::Serialize;
 
-use super::COUNT_WAIT;
+use super::QUEUE_STATS_TIMEOUT;
 use crate::agent::AmqpAgent;
 use crate::driver::rpc::{QueueReply, QueueRequest};
 
@@ -48,53 +48,53 @@ pub struct ActiveConsumer {
 }
 
 impl AmqpAgent {
-    /// The activity of a queue.
+    /// Returns the publish, delivery and settlement rates of a queue, and its consumers.
     #[env::boxed]
-    pub async fn activity(&self, host: &str, name: &str) -> Result<Activity> {
-        let queue = self.operate(host)?.queue(name, Action::Describe)?;
-        let (survey, activity) =
-            tokio::join!(self.gateway().surveyor().survey(), self.activity_of_consumers(&queue));
+    #[deprecated = "RN:pub:5419130:activity:queue_activity"]
+    pub async fn activity(&self, vhost: &str, name: &str) -> Result<Activity> {
+        let queue = self.connect_as_operator(vhost)?.queue(name, Action::Describe)?;
+        let (cluster_stats, activity) =
+            tokio::join!(self.gateway().surveyor().survey(), self.consumer_activity(&queue));
         Ok(Activity {
-            published_per_second: survey.topic(queue.topic).records_per_second,
+            published_per_second: cluster_stats.topic(queue.topic).records_per_second,
             ..activity?
         })
     }
 
-    /// The activity of a queue, without the rate of new messages.
-    pub(crate) async fn activity_of_consumers(&self, queue: &Queue) -> Result<Activity> {
-        let asking = self
-            .routing
-            .partitions_of(queue)
-            .map(|it| self.routing.ask(queue, it, QueueRequest::Activity));
-        let answers = timeout(COUNT_WAIT, join_all(Vec::from_iter(asking))).await;
+    /// Asks the leader of each partition of a queue for its delivery rate, settlement rate and consumers, and adds them up. The publish rate stays zero.
+    pub(crate) async fn consumer_activity(&self, queue: &Queue) -> Result<Activity> {
+        let requests = self.queue_manager.partition_indexes(queue).map(|partition| {
+            self.queue_manager.call_dispatcher(queue, partition, QueueRequest::Activity)
+        });
+        let responses = timeout(QUEUE_STATS_TIMEOUT, join_all(Vec::from_iter(requests))).await;
 
-        let mut sum = Activity::default();
+        let mut total = Activity::default();
         let mut consumers = BTreeMap::new();
-        for answer in
-            answers.ok_or_else(|| unavailable("A leader of the queue does not answer."))?
+        for response in
+            responses.ok_or_else(|| unavailable("A leader of the queue does not answer."))?
         {
-            let QueueReply::Active([delivered, settled], members) = answer? else {
+            let QueueReply::Active([delivered, settled], partition_consumers) = response? else {
                 return Err(incomplete());
             };
 
-            sum.delivered_per_second += delivered;
-            sum.settled_per_second += settled;
-            // A consumer is a member at the dispatcher of each partition, so its entries are merged here.
-            for (who, origin, held) in members {
-                let names = [&who.tag, &who.user, &who.address].map(String::clone);
+            total.delivered_per_second += delivered;
+            total.settled_per_second += settled;
+            // A consumer is attached to every partition, so its entries are merged here.
+            for (identity, origin, unacknowledged) in partition_consumers {
+                let names = [&identity.tag, &identity.user, &identity.address].map(String::clone);
                 let key = (origin.connection.clone(), origin.number, names);
-                let new = ActiveConsumer {
-                    tag: who.tag,
-                    user: who.user,
-                    address: who.address,
+                let new_entry = ActiveConsumer {
+                    tag: identity.tag,
+                    user: identity.user,
+                    address: identity.address,
                     connection: origin.connection,
                     prefetch: origin.prefetch,
                     acknowledges: !origin.is_settled,
                     unacknowledged: 0,
                 };
-                consumers.entry(key).or_insert(new).unacknowledged += held;
+                consumers.entry(key).or_insert(new_entry).unacknowledged += unacknowledged;
             }
         }
-        Ok(Activity { consumers: consumers.into_values().collect(), ..sum })
+        Ok(Activity { consumers: consumers.into_values().collect(), ..total })
     }
 }

@@ -13,13 +13,14 @@ use insight::subscriptions::{self, RECEIVED_BYTES_MAX, ReceivedMessage, Subscrib
 use listeners::Outlet;
 use serde_json::Value as Json;
 
-use super::definitions::json_of;
+use super::definitions::field_to_json;
 use crate::agent::AmqpAgent;
 use crate::driver::rpc::{Outcome, SubscriptionOptions};
-use crate::session::connection::{HostConnection, NewQueue};
+use crate::session::connection::{BindingChange, HostConnection, NewQueue};
 use crate::session::receiver::{Allowance, Delivery, Event, Receiver, Subscription};
 
-struct Consumer {
+/// A consumer that the broker runs on behalf of the command line.
+struct CliConsumer {
     connection: HostConnection,
     receiver: Receiver,
     subscription: Subscription,
@@ -27,24 +28,36 @@ struct Consumer {
 }
 
 impl AmqpAgent {
-    /// Consumes a queue. With an exchange, `name` is a binding key, and the queue is a new one that ends with the subscription.
-    /// Returns the token of the subscription.
+    /// Starts a consumer for the command line, and returns the token with which the command polls it. Without an `exchange`, `name` is the queue. With one, `name` is a binding key for a new queue that ends with the subscription.
     #[env::boxed]
-    pub async fn consume(&self, host: &str, exchange: Option<&str>, name: &str) -> Result<String> {
-        subscriptions::open(self, self.consumer(host, exchange, name)).await
+    #[deprecated = "RN:pub:8924487:consume:start_cli_consumer"]
+    pub async fn consume(&self, vhost: &str, exchange: Option<&str>, name: &str) -> Result<String> {
+        subscriptions::open(self, self.open_cli_consumer(vhost, exchange, name)).await
     }
 
     /// Subscribes to the queue `name`, or with an `exchange` to a new exclusive queue that is bound with the key `name`.
-    async fn consumer(&self, host: &str, exchange: Option<&str>, name: &str) -> Result<Consumer> {
-        let connection = self.clone().connect(host)?;
+    async fn open_cli_consumer(
+        &self,
+        vhost: &str,
+        exchange: Option<&str>,
+        name: &str,
+    ) -> Result<CliConsumer> {
+        let connection = self.clone().connect(vhost)?;
         let mut queue = name.to_owned();
         if let Some(exchange) = exchange {
             connection.exchange(exchange, Action::Read)?;
-            let exclusive = NewQueue { is_exclusive: true, ..NewQueue::default() };
-            let target = connection.declare_queue(exclusive).await?.0.declared.name.local.clone();
+            let exclusive_queue = NewQueue { is_exclusive: true, ..NewQueue::default() };
+            let target =
+                connection.declare_queue(exclusive_queue).await?.0.declared.name.local.clone();
             queue = target.to_string();
             connection
-                .set_binding(exchange, name, Target::Queue(target), Table::default(), true)
+                .set_binding(
+                    exchange,
+                    name,
+                    Target::Queue(target),
+                    Table::default(),
+                    BindingChange::Bind,
+                )
                 .await?;
         }
 
@@ -58,21 +71,23 @@ impl AmqpAgent {
             tag: self.client().to_string(),
             ..SubscriptionOptions::default()
         };
+        // No credit yet: each poll of the command line grants its own.
         let subscription = receiver.subscribe(&queue, options, Allowance::Credit(0)).await?;
         let eviction = connection.evicted().boxed();
-        Ok(Consumer { connection, receiver, subscription, eviction })
+        Ok(CliConsumer { connection, receiver, subscription, eviction })
     }
 }
 
-impl Subscriber for Consumer {
+impl Subscriber for CliConsumer {
+    /// Grants credit for `max` messages, and waits until at least one has arrived. Fails if the subscription ends, or the node closes its connections.
     fn next(&mut self, max: u32) -> BoxFuture<'_, Result<Vec<ReceivedMessage>>> {
-        self.receiver.allow(self.subscription, Allowance::Credit(max), false);
+        self.receiver.set_flow_control(self.subscription, Allowance::Credit(max));
         Box::pin(poll_fn(|context| {
             if self.eviction.poll_unpin(context).is_ready() {
                 return Poll::Ready(Err(unavailable("The node stops, or has lost its cluster.")));
             }
 
-            let mut all = Vec::new();
+            let mut messages = Vec::new();
             let mut bytes = 0;
             while bytes < RECEIVED_BYTES_MAX
                 && let Poll::Ready(event) = self.receiver.poll(context)
@@ -80,13 +95,13 @@ impl Subscriber for Consumer {
                 match event {
                     Event::Delivery(delivery) => {
                         bytes += delivery.bytes().len();
-                        all.push(received(&delivery));
+                        messages.push(to_received_message(&delivery));
                     }
                     Event::Ended(_, error) => return Poll::Ready(Err(error)),
                     Event::Drained(_) => {}
                 }
             }
-            if all.is_empty() { Poll::Pending } else { Poll::Ready(Ok(all)) }
+            if messages.is_empty() { Poll::Pending } else { Poll::Ready(Ok(messages)) }
         }))
     }
 
@@ -98,22 +113,23 @@ impl Subscriber for Consumer {
         Box::pin(self.eviction.as_mut().map(drop))
     }
 
+    /// Releases the unsettled messages, and closes the subscription and the connection.
     fn close(&mut self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async {
             // The operator has not seen the unsettled messages, so their deliveries must not count against a delivery limit.
             self.receiver.settle(0..=u64::MAX, Outcome::Release, None);
-            let closed = self.receiver.close().await;
+            let close_result = self.receiver.close().await;
             self.connection.close().await;
-            closed
+            close_result
         })
     }
 }
 
 /// Converts a delivery for the command line. All header values become strings.
-fn received(delivery: &Delivery) -> ReceivedMessage {
+fn to_received_message(delivery: &Delivery) -> ReceivedMessage {
     let message = delivery.message();
     let headers = message.parsed().headers.into_iter().flatten().map(|(name, value)| {
-        let text = match json_of(value) {
+        let text = match field_to_json(value) {
             Json::String(text) => text,
             other => other.to_string(),
         };

@@ -7,7 +7,7 @@ use gateway::{Kind, Result};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value as Json, json};
 
-use crate::session::connection::{NewExchange, NewQueue};
+use crate::session::connection::{BindingChange, NewExchange, NewQueue};
 
 /// The arguments of a declaration.
 pub type Arguments = Map<String, Json>;
@@ -87,23 +87,23 @@ pub struct BindingDefinition {
     pub arguments: Arguments,
 }
 
-/// Appends a JSON value to `out`: as a field of a table if it has a `name`, and otherwise as an item of an array.
-fn put_json(name: Option<&str>, json: &Json, out: &mut TableBuilder) {
-    let mut inner = TableBuilder::default();
+/// Appends a JSON value to an AMQP field table: as a field if it has a `name`, and otherwise as an item of an array.
+fn append_json_value(name: Option<&str>, json: &Json, out: &mut TableBuilder) {
+    let mut nested = TableBuilder::default();
     let value = match json {
         Json::Null => Value::Void,
-        Json::Bool(it) => Value::Bool(*it),
-        Json::Number(it) => {
-            it.as_i64().map_or_else(|| Value::Double(it.as_f64().unwrap_or_default()), Value::long)
-        }
-        Json::String(it) => Value::text(it),
+        Json::Bool(flag) => Value::Bool(*flag),
+        Json::Number(number) => number
+            .as_i64()
+            .map_or_else(|| Value::Double(number.as_f64().unwrap_or_default()), Value::long),
+        Json::String(text) => Value::text(text),
         Json::Array(items) => {
-            items.iter().for_each(|it| put_json(None, it, &mut inner));
-            inner.array()
+            items.iter().for_each(|item| append_json_value(None, item, &mut nested));
+            nested.array()
         }
         Json::Object(entries) => {
-            inner = table_of(entries);
-            Value::Table(inner.table())
+            nested = json_to_table(entries);
+            Value::Table(nested.table())
         }
     };
     match name {
@@ -112,80 +112,81 @@ fn put_json(name: Option<&str>, json: &Json, out: &mut TableBuilder) {
     };
 }
 
-pub(crate) fn table_of(arguments: &Arguments) -> TableBuilder {
+pub(crate) fn json_to_table(arguments: &Arguments) -> TableBuilder {
     let mut table = TableBuilder::default();
-    arguments.iter().for_each(|(name, json)| put_json(Some(name), json, &mut table));
+    arguments.iter().for_each(|(name, json)| append_json_value(Some(name), json, &mut table));
     table
 }
 
-pub(crate) fn json_of(value: Value<'_>) -> Json {
+/// Converts a value of an AMQP field table to JSON. A type that JSON lacks becomes a string.
+pub(crate) fn field_to_json(value: Value<'_>) -> Json {
     match value {
         Value::Void => Json::Null,
-        Value::Bool(it) => json!(it),
-        Value::Integer(it, _) => json!(it),
-        Value::Float(it) => json!(it),
-        Value::Double(it) => json!(it),
-        Value::Array(items) => items.map(json_of).collect(),
-        Value::Table(table) => Json::Object(arguments_of(table.encoded())),
+        Value::Bool(flag) => json!(flag),
+        Value::Integer(integer, _) => json!(integer),
+        Value::Float(float) => json!(float),
+        Value::Double(double) => json!(double),
+        Value::Array(items) => items.map(field_to_json).collect(),
+        Value::Table(table) => Json::Object(table_to_json(table.encoded())),
         other => json!(String::from_utf8_lossy(&other.plain().unwrap_or_default())),
     }
 }
 
 /// Converts an encoded field table to JSON, without the fields that the broker has added for itself.
-pub(crate) fn arguments_of(table: &[u8]) -> Arguments {
+pub(crate) fn table_to_json(table: &[u8]) -> Arguments {
     topology::table(table)
-        .filter(|it| topology::MARKS.iter().all(|mark| it.0 != mark.as_bytes()))
-        .map(|(name, value)| (String::from_utf8_lossy(name).into_owned(), json_of(value)))
+        .filter(|(name, _)| topology::MARKS.iter().all(|internal| *name != internal.as_bytes()))
+        .map(|(name, value)| (String::from_utf8_lossy(name).into_owned(), field_to_json(value)))
         .collect()
 }
 
 impl From<&topology::Exchange> for ExchangeDefinition {
-    fn from(it: &topology::Exchange) -> ExchangeDefinition {
+    fn from(exchange: &topology::Exchange) -> ExchangeDefinition {
         ExchangeDefinition {
-            vhost: it.name.host.to_string(),
-            name: it.name.local.to_string(),
-            kind: it.kind.name().to_owned(),
-            durable: it.is_durable,
-            auto_delete: it.is_auto_delete,
-            internal: it.is_internal,
-            arguments: arguments_of(&it.arguments),
+            vhost: exchange.name.host.to_string(),
+            name: exchange.name.local.to_string(),
+            kind: exchange.kind.name().to_owned(),
+            durable: exchange.is_durable,
+            auto_delete: exchange.is_auto_delete,
+            internal: exchange.is_internal,
+            arguments: table_to_json(&exchange.arguments),
         }
     }
 }
 
 impl From<&topology::Declaration> for QueueDefinition {
-    fn from(it: &topology::Declaration) -> QueueDefinition {
-        let vhost = it.name.host.to_string();
-        let name = it.name.local.to_string();
+    fn from(declaration: &topology::Declaration) -> QueueDefinition {
+        let vhost = declaration.name.host.to_string();
+        let name = declaration.name.local.to_string();
         QueueDefinition {
             vhost,
             name,
-            durable: it.is_durable,
-            auto_delete: it.is_auto_delete,
-            arguments: arguments_of(&it.arguments),
+            durable: declaration.is_durable,
+            auto_delete: declaration.is_auto_delete,
+            arguments: table_to_json(&declaration.arguments),
         }
     }
 }
 
 impl From<&topology::Binding> for BindingDefinition {
-    fn from(it: &topology::Binding) -> BindingDefinition {
-        let (kind, destination) = match &it.target {
+    fn from(binding: &topology::Binding) -> BindingDefinition {
+        let (destination_type, destination) = match &binding.target {
             Target::Queue(name) => ("queue", name),
             Target::Exchange(name) => ("exchange", name),
         };
         BindingDefinition {
-            vhost: it.source.host.to_string(),
-            source: it.source.local.to_string(),
+            vhost: binding.source.host.to_string(),
+            source: binding.source.local.to_string(),
             destination: destination.to_string(),
-            destination_type: kind.to_owned(),
-            routing_key: it.key.to_string(),
-            arguments: arguments_of(&it.arguments),
+            destination_type: destination_type.to_owned(),
+            routing_key: binding.key.to_string(),
+            arguments: table_to_json(&binding.arguments),
         }
     }
 }
 
 impl BindingDefinition {
-    pub(super) fn target(&self) -> Result<Target> {
+    pub(super) fn parse_target(&self) -> Result<Target> {
         match self.destination_type.as_str() {
             "queue" => Ok(Target::Queue(self.destination.as_str().into())),
             "exchange" => Ok(Target::Exchange(self.destination.as_str().into())),
@@ -195,26 +196,26 @@ impl BindingDefinition {
 }
 
 /// Reads the field `tags` of an entry. RabbitMQ writes it as a list, and before version 3.9 as one comma-separated string.
-pub(crate) fn tags_in(entry: &Json) -> Vec<&str> {
-    let listed = entry["tags"].as_array().into_iter().flatten().filter_map(Json::as_str);
-    let all = listed.chain(entry["tags"].as_str()).flat_map(|it| it.split(','));
-    all.map(str::trim).filter(|it| !it.is_empty()).collect()
+pub(crate) fn parse_tags(entry: &Json) -> Vec<&str> {
+    let list_items = entry["tags"].as_array().into_iter().flatten().filter_map(Json::as_str);
+    let tags = list_items.chain(entry["tags"].as_str()).flat_map(|tags| tags.split(','));
+    tags.map(str::trim).filter(|tag| !tag.is_empty()).collect()
 }
 
-/// Reads a definition. Some tools write null or an empty list for no arguments.
-pub(crate) fn read<T: serde::de::DeserializeOwned>(mut entry: Json) -> Result<T> {
+/// Deserializes a JSON object of a RabbitMQ definitions file. Null fields and an empty list of arguments count as absent, because some tools write those for no arguments.
+pub(crate) fn parse_definition<T: serde::de::DeserializeOwned>(mut entry: Json) -> Result<T> {
     let fields =
         entry.as_object_mut().ok_or_else(|| Kind::Invalid.because("it is no JSON object"))?;
-    fields.retain(|name, it| !(it.is_null() || (name == "arguments" && *it == json!([]))));
-    serde_json::from_value(entry).map_err(|it| Kind::Invalid.because(it))
+    fields.retain(|name, value| !(value.is_null() || (name == "arguments" && *value == json!([]))));
+    serde_json::from_value(entry).map_err(|error| Kind::Invalid.because(error))
 }
 
 /// Each of these methods returns whether it has changed the topology.
 impl AmqpAgent {
-    /// Declares an exchange.
+    /// Declares an exchange for an operator. Returns whether it is new.
     pub async fn declare_exchange(&self, exchange: &ExchangeDefinition) -> Result<bool> {
-        let connection = self.operate(&exchange.vhost)?;
-        let arguments = table_of(&exchange.arguments);
+        let connection = self.connect_as_operator(&exchange.vhost)?;
+        let arguments = json_to_table(&exchange.arguments);
         let is_durable = exchange.durable;
         let is_auto_delete = exchange.auto_delete;
         let is_internal = exchange.internal;
@@ -230,31 +231,35 @@ impl AmqpAgent {
             .await
     }
 
-    /// Declares a queue.
+    /// Declares a queue for an operator. Returns whether it is new.
     pub async fn declare_queue(&self, queue: &QueueDefinition) -> Result<bool> {
         Kind::Invalid.unless(!queue.name.is_empty(), "a queue needs a name")?;
-        let connection = self.operate(&queue.vhost)?;
-        let arguments = table_of(&queue.arguments);
-        let new = NewQueue {
+        let connection = self.connect_as_operator(&queue.vhost)?;
+        let arguments = json_to_table(&queue.arguments);
+        let new_queue = NewQueue {
             name: &queue.name,
             is_durable: queue.durable,
             is_exclusive: false,
             is_auto_delete: queue.auto_delete,
             arguments: arguments.table(),
         };
-        let (_, is_new) = connection.declare_queue(new).await?;
+        let (_, is_new) = connection.declare_queue(new_queue).await?;
         Ok(is_new)
     }
 
-    /// Adds a binding, or removes it.
-    pub async fn set_binding(&self, binding: &BindingDefinition, is_wanted: bool) -> Result<bool> {
-        self.operate(&binding.vhost)?
+    /// Adds or removes a binding for an operator. Returns whether the topology has changed.
+    pub async fn set_binding(
+        &self,
+        binding: &BindingDefinition,
+        change: BindingChange,
+    ) -> Result<bool> {
+        self.connect_as_operator(&binding.vhost)?
             .set_binding(
                 &binding.source,
                 &binding.routing_key,
-                binding.target()?,
-                table_of(&binding.arguments).table(),
-                is_wanted,
+                binding.parse_target()?,
+                json_to_table(&binding.arguments).table(),
+                change,
             )
             .await
     }

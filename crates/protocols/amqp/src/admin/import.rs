@@ -1,4 +1,4 @@
-//! Imports a definitions file of RabbitMQ. An entry that is refused does not stop the others, and a second import changes nothing.
+//! Imports a definitions file of RabbitMQ. An entry that is rejected does not stop the others, and a second import changes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,59 +12,73 @@ use gateway::{Accounts, Kind, Result};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 
-use super::accounts::{Permission, TAGS, acls_of_tag, check_user, permission_acls};
+use super::accounts::{Permission, USER_TAGS, acls_for_tag, permission_acls, validate_user_name};
 use super::definitions::{
-    BindingDefinition, ExchangeDefinition, QueueDefinition, read, table_of, tags_in,
+    BindingDefinition, ExchangeDefinition, QueueDefinition, json_to_table, parse_definition,
+    parse_tags,
 };
-use super::is_quorum;
-use super::parameters::{LimitScope, TopicPermissionDefinition, description_in, object_of};
+use super::parameters::{
+    LimitScope, TopicPermissionDefinition, parse_object, parse_vhost_description,
+};
+use super::parse_is_quorum;
 use super::policies::PolicyDefinition;
 use crate::agent::AmqpAgent;
+use crate::driver::queue_manager::ExistingTopic;
 use crate::naming::{exchange_resource, topic_of};
+use crate::session::connection::BindingChange;
 
 /// The most declarations in flight at a time. The metadata quorum commits them together.
-const PARALLEL_MAX: usize = 64;
+const CONCURRENT_DECLARATIONS_MAX: usize = 64;
 /// The steps of an import that follow the users, in order, each with the section of the file that it reads. Default types precede the
 /// queues, because a queue without a type gets the default. Limits come last, because a virtual host can have more queues than its limit
 /// allows now.
-const STEPS: [(Step, &str); 8] = [
-    (Step::Host, "vhosts"),
-    (Step::DefaultType, "vhosts"),
-    (Step::Policy, "policies"),
-    (Step::Exchange, "exchanges"),
-    (Step::Queue, "queues"),
-    (Step::Binding, "bindings"),
-    (Step::Description, "vhosts"),
-    (Step::Parameter, "parameters"),
+const IMPORT_STEPS: [(ImportStep, &str); 8] = [
+    (ImportStep::Vhost, "vhosts"),
+    (ImportStep::DefaultQueueType, "vhosts"),
+    (ImportStep::Policy, "policies"),
+    (ImportStep::Exchange, "exchanges"),
+    (ImportStep::Queue, "queues"),
+    (ImportStep::Binding, "bindings"),
+    (ImportStep::Description, "vhosts"),
+    (ImportStep::Parameter, "parameters"),
 ];
-const ACCOUNTS: [&str; 3] = ["users", "permissions", "topic_permissions"];
+const ACCOUNT_SECTIONS: [&str; 3] = ["users", "permissions", "topic_permissions"];
 /// RabbitMQ lets this user in only on loopback, because everybody knows its password.
-const GUEST: &str = "guest";
+const GUEST_USER: &str = "guest";
 /// The components of the parameters that Walser has.
 const OPERATOR_POLICY: &str = "operator_policy";
-const HOST_LIMITS: &str = "vhost-limits";
+const VHOST_LIMITS: &str = "vhost-limits";
 
 #[derive(Clone, Copy)]
-enum Step {
-    Host,
+enum ImportStep {
+    Vhost,
     Policy,
     Exchange,
     Queue,
     Binding,
-    DefaultType,
+    DefaultQueueType,
     Description,
     Parameter,
 }
 
-enum Entry {
-    Host(String),
+enum ImportEntry {
+    Vhost(String),
     Policy(PolicyDefinition),
     Exchange(ExchangeDefinition),
     Queue(QueueDefinition),
     Binding(BindingDefinition),
-    DefaultType(String, String),
+    DefaultQueueType(String, String),
     OperatorPolicy(PolicyDefinition),
     Parameters(Vec<Parameter>),
+}
+
+/// Whether an import changes anything.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ImportMode {
+    /// The import only reports what it would do.
+    DryRun,
+    /// The import applies the definitions.
+    Apply,
 }
 
 /// What an import has done, or would do.
@@ -74,7 +88,7 @@ pub struct ImportReport {
     pub added: usize,
     /// How many existed already.
     pub unchanged: usize,
-    /// Why the others were refused.
+    /// Why the others were rejected.
     pub refused: Vec<String>,
     /// The other sections of the file, with the numbers of their entries.
     pub left_out: Vec<(String, usize)>,
@@ -83,20 +97,21 @@ pub struct ImportReport {
     pub notes: Vec<String>,
 }
 
-fn entries<'a>(file: &'a Json, section: &str) -> &'a [Json] {
+fn section_entries<'a>(file: &'a Json, section: &str) -> &'a [Json] {
     file[section].as_array().map_or(&[], Vec::as_slice)
 }
 
-fn text<'a>(entry: &'a Json, field: &str) -> &'a str {
+fn string_field<'a>(entry: &'a Json, field: &str) -> &'a str {
     entry[field].as_str().unwrap_or_default()
 }
 
-fn limits_in(value: &Json, scope: LimitScope, name: &str) -> Result<Vec<Parameter>> {
-    object_of(value).iter().map(|(key, value)| scope.parameter(name, key, value)).collect()
+fn parse_limits(value: &Json, scope: LimitScope, name: &str) -> Result<Vec<Parameter>> {
+    parse_object(value).iter().map(|(key, value)| scope.parse_limit(name, key, value)).collect()
 }
 
 impl ImportReport {
-    fn count(&mut self, is_new: bool) {
+    /// Counts one imported entry: as added if `is_new`, and otherwise as unchanged.
+    fn count_entry(&mut self, is_new: bool) {
         if is_new {
             self.added += 1;
         } else {
@@ -104,305 +119,357 @@ impl ImportReport {
         }
     }
 
-    /// Records why the entry at `index` of a section was refused.
-    fn refuse(&mut self, section: &str, index: usize, entry: &Json, why: &str) {
+    /// Records why the entry at `index` of a section of the definitions file was rejected.
+    fn record_rejection(&mut self, section: &str, index: usize, entry: &Json, reason: &str) {
         let name = ["name", "source", "user"]
             .into_iter()
-            .find_map(|it| entry[it].as_str())
+            .find_map(|field| entry[field].as_str())
             .unwrap_or_default();
-        self.refused.push(format!("entry {} of {section} ({name:.100}): {why}", index + 1));
+        self.refused.push(format!("entry {} of {section} ({name:.100}): {reason}", index + 1));
     }
 
     /// Records that a section of the file is not imported, unless it is empty.
-    fn leave_out(&mut self, file: &Json, section: &str) {
-        let count = entries(file, section).len();
+    fn record_skipped_section(&mut self, file: &Json, section: &str) {
+        let count = section_entries(file, section).len();
         if count > 0 {
             self.left_out.push((section.to_owned(), count));
         }
     }
 }
 
-impl Entry {
-    /// Parses an entry of the file for one step of the import. Returns `None` if the step has nothing to do for it. An entry that names no
-    /// virtual host goes into `host`.
-    fn read(step: Step, entry: &Json, host: &str) -> Result<Option<Entry>> {
-        let mut entry = Json::Object(read(entry.clone())?);
+impl ImportEntry {
+    /// Parses an entry of a RabbitMQ definitions file for one step of the import. Returns `None` if the step has nothing to do for the entry. An entry that names no virtual host goes into `vhost`.
+    fn parse(step: ImportStep, entry: &Json, vhost: &str) -> Result<Option<ImportEntry>> {
+        let mut entry = Json::Object(parse_definition(entry.clone())?);
         if entry["vhost"].is_null() {
-            entry["vhost"] = json!(host);
+            entry["vhost"] = json!(vhost);
         }
 
-        let name = text(&entry, "name").to_owned();
+        let name = string_field(&entry, "name").to_owned();
 
         Ok(Some(match step {
-            Step::Host => Entry::Host(name),
-            Step::Policy => Entry::Policy(read(entry)?),
-            Step::Exchange => Entry::Exchange(read(entry)?),
-            Step::Queue => Entry::Queue(read(entry)?),
+            ImportStep::Vhost => ImportEntry::Vhost(name),
+            ImportStep::Policy => ImportEntry::Policy(parse_definition(entry)?),
+            ImportStep::Exchange => ImportEntry::Exchange(parse_definition(entry)?),
+            ImportStep::Queue => ImportEntry::Queue(parse_definition(entry)?),
             // Every queue has its binding from the default exchange already. `GET /api/bindings` lists those.
-            Step::Binding if entry["source"] == "" => return Ok(None),
-            Step::Binding => Entry::Binding(read(entry)?),
-            Step::Description => {
-                let mut all = limits_in(&entry["limits"], LimitScope::Host, &name)?;
-                let description = description_in(&entry);
+            ImportStep::Binding if entry["source"] == "" => return Ok(None),
+            ImportStep::Binding => ImportEntry::Binding(parse_definition(entry)?),
+            ImportStep::Description => {
+                let mut parameters = parse_limits(&entry["limits"], LimitScope::Vhost, &name)?;
+                let description = parse_vhost_description(&entry);
                 if !description.text.is_empty() || !description.tags.is_empty() {
-                    all.push(Parameter::Description(name.into(), description));
+                    parameters.push(Parameter::Description(name.into(), description));
                 }
-                return Ok((!all.is_empty()).then_some(Entry::Parameters(all)));
+                return Ok((!parameters.is_empty()).then_some(ImportEntry::Parameters(parameters)));
             }
-            Step::Parameter => match text(&entry, "component") {
+            ImportStep::Parameter => match string_field(&entry, "component") {
                 OPERATOR_POLICY => {
-                    let mut policy = Json::Object(object_of(&entry["value"]));
-                    policy["definition"] = Json::Object(object_of(&policy["definition"]));
+                    let mut policy = Json::Object(parse_object(&entry["value"]));
+                    policy["definition"] = Json::Object(parse_object(&policy["definition"]));
                     policy["vhost"] = entry["vhost"].clone();
                     policy["name"] = json!(name);
-                    Entry::OperatorPolicy(read(policy)?)
+                    ImportEntry::OperatorPolicy(parse_definition(policy)?)
                 }
-                HOST_LIMITS => Entry::Parameters(limits_in(
+                VHOST_LIMITS => ImportEntry::Parameters(parse_limits(
                     &entry["value"],
-                    LimitScope::Host,
-                    text(&entry, "vhost"),
+                    LimitScope::Vhost,
+                    string_field(&entry, "vhost"),
                 )?),
                 _ => return Ok(None),
             },
-            Step::DefaultType => {
-                let kind = [&entry, &entry["metadata"]]
+            ImportStep::DefaultQueueType => {
+                let default_type = [&entry, &entry["metadata"]]
                     .into_iter()
-                    .find_map(|it| it["default_queue_type"].as_str());
-                return Ok(kind
-                    .filter(|it| !matches!(is_quorum(it), Ok(false)))
-                    .map(|it| Entry::DefaultType(name, it.to_owned())));
+                    .find_map(|source| source["default_queue_type"].as_str());
+                // `classic` is the default already. An invalid type stays, so that the import reports it.
+                return Ok(default_type
+                    .filter(|queue_type| !matches!(parse_is_quorum(queue_type), Ok(false)))
+                    .map(|queue_type| ImportEntry::DefaultQueueType(name, queue_type.to_owned())));
             }
         }))
     }
 
     /// Whether this is an exchange that every virtual host has. RabbitMQ exports some of those, such as the ones for logs and traces.
     fn is_predeclared(&self) -> bool {
-        matches!(self, Entry::Exchange(it) if it.name.is_empty() || it.name.starts_with("amq."))
+        matches!(self, ImportEntry::Exchange(exchange) if exchange.name.is_empty() || exchange.name.starts_with("amq."))
     }
 }
 
 impl AmqpAgent {
-    /// Imports all that a definitions file has. A dry run finds the same refusals, except those for missing permissions.
+    /// Imports a RabbitMQ definitions file, and reports what was added, rejected and left out. Entries without a virtual host go into `vhost`.
+    ///
+    /// Users, policies and parameters are imported only if the caller may alter the cluster. A dry run finds the same errors, except those for missing permissions.
     pub async fn import_definitions(
         &self,
         file: &Json,
-        host: &str,
-        is_dry_run: bool,
+        vhost: &str,
+        mode: ImportMode,
     ) -> Result<ImportReport> {
-        let has_known_section =
-            STEPS.map(|it| it.1).iter().chain(&ACCOUNTS).any(|it| file[it].is_array());
+        let is_dry_run = mode == ImportMode::DryRun;
+        let has_known_section = IMPORT_STEPS
+            .map(|(_, section)| section)
+            .iter()
+            .chain(&ACCOUNT_SECTIONS)
+            .any(|section| file[section].is_array());
         Kind::Invalid.unless(has_known_section, "a definitions file is a JSON object with lists of vhosts, exchanges, queues or bindings")?;
         self.require_service()?;
-        let may_alter = self.may(Action::Alter, Resource::CLUSTER);
+        let can_alter_cluster = self.may(Action::Alter, Resource::CLUSTER);
         let mut report = ImportReport::default();
-        let mut rehearsed_topology = self.gateway().image().topology().clone();
+        let mut dry_run_topology = self.gateway().image().topology().clone();
         let existing_policies = BTreeMap::from_iter(
-            rehearsed_topology.policies().map(|it| (it.name.clone(), it.clone())),
+            dry_run_topology.policies().map(|policy| (policy.name.clone(), policy.clone())),
         );
-        let policies = entries(file, "policies").iter().filter(|_| may_alter);
-        let policies = policies.filter_map(|it| match Entry::read(Step::Policy, it, host) {
-            Ok(Some(Entry::Policy(it))) => it.policy().ok(),
-            _ => None,
+        let policies = section_entries(file, "policies").iter().filter(|_| can_alter_cluster);
+        let policies = policies.filter_map(|entry| {
+            match ImportEntry::parse(ImportStep::Policy, entry, vhost) {
+                Ok(Some(ImportEntry::Policy(definition))) => definition.policy().ok(),
+                _ => None,
+            }
         });
-        let replaced = Vec::from_iter(
-            policies.filter(|new| existing_policies.get(&new.name).is_some_and(|it| **it != *new)),
-        );
+        let replaced_policies = Vec::from_iter(policies.filter(|policy| {
+            existing_policies.get(&policy.name).is_some_and(|existing| **existing != *policy)
+        }));
 
-        if may_alter {
-            self.import_users(file, host, is_dry_run, &mut report).await?;
+        if can_alter_cluster {
+            self.import_users(file, vhost, mode, &mut report).await?;
         } else {
-            ACCOUNTS
+            ACCOUNT_SECTIONS
                 .into_iter()
                 .chain(["policies", "parameters"])
-                .for_each(|it| report.leave_out(file, it));
+                .for_each(|section| report.record_skipped_section(file, section));
         }
 
         // Without this check, a dry run would tell any user which queues and exchanges exist.
         Kind::Denied.unless(
-            may_alter || !is_dry_run,
+            can_alter_cluster || !is_dry_run,
             "A dry run needs the permission 'alter' on the cluster.",
         )?;
-        for (step, section) in STEPS.into_iter().filter(|(step, _)| {
-            may_alter || matches!(step, Step::Host | Step::Exchange | Step::Queue | Step::Binding)
+        for (step, section) in IMPORT_STEPS.into_iter().filter(|(step, _)| {
+            can_alter_cluster
+                || matches!(
+                    step,
+                    ImportStep::Vhost
+                        | ImportStep::Exchange
+                        | ImportStep::Queue
+                        | ImportStep::Binding
+                )
         }) {
-            let all = entries(file, section).iter().map(|it| Entry::read(step, it, host));
+            let parsed_entries = section_entries(file, section)
+                .iter()
+                .map(|entry| ImportEntry::parse(step, entry, vhost));
             let outcomes: Vec<_> = if is_dry_run {
-                all.map(|parsed| {
-                    parsed?.map(|entry| self.rehearse(&mut rehearsed_topology, &entry)).transpose()
-                })
-                .collect()
+                parsed_entries
+                    .map(|parsed| {
+                        parsed?
+                            .map(|entry| self.dry_run_entry(&mut dry_run_topology, &entry))
+                            .transpose()
+                    })
+                    .collect()
             } else {
-                let declaring = Vec::from_iter(all.map(|parsed| self.declare(parsed)));
-                stream::iter(declaring).buffered(PARALLEL_MAX).collect().await
+                let pending_changes =
+                    Vec::from_iter(parsed_entries.map(|parsed| self.apply_entry(parsed)));
+                stream::iter(pending_changes).buffered(CONCURRENT_DECLARATIONS_MAX).collect().await
             };
-            for (index, (entry, outcome)) in entries(file, section).iter().zip(outcomes).enumerate()
+            for (index, (entry, outcome)) in
+                section_entries(file, section).iter().zip(outcomes).enumerate()
             {
                 match outcome {
                     Ok(None) => {}
-                    Ok(Some(is_new)) => report.count(is_new),
-                    Err(error) => report.refuse(section, index, entry, &error.message),
+                    Ok(Some(is_new)) => report.count_entry(is_new),
+                    Err(error) => report.record_rejection(section, index, entry, &error.message),
                 }
             }
         }
 
-        for queue in entries(file, "queues") {
-            let kind = text(queue, "type");
-            if !matches!(kind, "" | "classic") && queue["arguments"]["x-queue-type"] != kind {
-                let name = text(queue, "name");
+        for queue in section_entries(file, "queues") {
+            let queue_type = string_field(queue, "type");
+            if !matches!(queue_type, "" | "classic")
+                && queue["arguments"]["x-queue-type"] != queue_type
+            {
+                let name = string_field(queue, "name");
                 report.notes.push(format!("as in RabbitMQ, the field type of the queue {name} has no effect; only the argument x-queue-type counts"));
             }
         }
 
-        for queue in entries(file, "queues").iter().filter(|_| may_alter) {
-            let name = text(queue, "name");
-            if self.is_foreign(&topic_of(queue["vhost"].as_str().unwrap_or(host), name)) {
+        for queue in section_entries(file, "queues").iter().filter(|_| can_alter_cluster) {
+            let name = string_field(queue, "name");
+            if self
+                .is_other_protocol_topic(&topic_of(queue["vhost"].as_str().unwrap_or(vhost), name))
+            {
                 report.notes.push(format!("the queue {name} reads a topic of another protocol, so no policy and no imported permission applies to it"));
             }
         }
 
-        report.notes.extend(
-            replaced
-                .iter()
-                .map(|it| format!("the policy {} replaces another of that name", it.name.local)),
-        );
+        report.notes.extend(replaced_policies.iter().map(|policy| {
+            format!("the policy {} replaces another of that name", policy.name.local)
+        }));
         let image = self.gateway().image();
         report_unsupported(
             file,
-            if is_dry_run { &rehearsed_topology } else { image.topology() },
+            if is_dry_run { &dry_run_topology } else { image.topology() },
             &mut report,
         );
         Ok(report)
     }
 
-    /// Applies one parsed entry. Returns whether it is a change, or `None` if there was no entry.
-    async fn declare(&self, entry: Result<Option<Entry>>) -> Result<Option<bool>> {
+    /// Applies one parsed entry of a definitions file. Returns whether the entry has changed anything, or `None` if there was no entry.
+    async fn apply_entry(&self, entry: Result<Option<ImportEntry>>) -> Result<Option<bool>> {
         Ok(Some(match entry? {
             None => return Ok(None),
             Some(entry) if entry.is_predeclared() => false,
-            Some(Entry::Host(host)) => self.add_host(&host).await?,
-            Some(Entry::Policy(it)) => self.set_policy(&it).await?,
-            Some(Entry::Exchange(it)) => self.declare_exchange(&it).await?,
-            Some(Entry::Queue(it)) => self.declare_queue(&it).await?,
-            Some(Entry::Binding(it)) => self.set_binding(&it, true).await?,
-            Some(Entry::DefaultType(host, kind)) => self.set_default_type(&host, &kind).await?,
-            Some(Entry::OperatorPolicy(it)) => self.set_operator_policy(&it).await?,
-            Some(Entry::Parameters(all)) => self.set_parameters(all, false).await?,
+            Some(ImportEntry::Vhost(vhost)) => self.add_host(&vhost).await?,
+            Some(ImportEntry::Policy(policy)) => self.set_policy(&policy).await?,
+            Some(ImportEntry::Exchange(exchange)) => self.declare_exchange(&exchange).await?,
+            Some(ImportEntry::Queue(queue)) => self.declare_queue(&queue).await?,
+            Some(ImportEntry::Binding(binding)) => {
+                self.set_binding(&binding, BindingChange::Bind).await?
+            }
+            Some(ImportEntry::DefaultQueueType(vhost, queue_type)) => {
+                self.set_default_type(&vhost, &queue_type).await?
+            }
+            Some(ImportEntry::OperatorPolicy(policy)) => self.set_operator_policy(&policy).await?,
+            Some(ImportEntry::Parameters(parameters)) => {
+                self.import_parameters(parameters, ImportMode::Apply).await?
+            }
         }))
     }
 
-    /// Sets the parameters, or only validates them in a dry run. Returns whether any of them is a change.
-    async fn set_parameters(&self, all: Vec<Parameter>, is_dry_run: bool) -> Result<bool> {
-        if is_dry_run {
-            let mut copy = self.gateway().image().topology().clone();
-            return self.rehearse(&mut copy, &Entry::Parameters(all));
+    /// Sets RabbitMQ parameters (limits, descriptions or topic permissions), or only validates them in a dry run. Returns whether any of them is a change.
+    async fn import_parameters(
+        &self,
+        parameters: Vec<Parameter>,
+        mode: ImportMode,
+    ) -> Result<bool> {
+        if mode == ImportMode::DryRun {
+            let mut topology_copy = self.gateway().image().topology().clone();
+            return self.dry_run_entry(&mut topology_copy, &ImportEntry::Parameters(parameters));
         }
 
         let mut is_changed = false;
-        for parameter in all {
+        for parameter in parameters {
             is_changed |= self.set_parameter(parameter).await?;
         }
         Ok(is_changed)
     }
 
-    /// Applies an entry to a copy of the topology, for a dry run. Returns whether it is a change.
-    fn rehearse(&self, copy: &mut Topology, entry: &Entry) -> Result<bool> {
+    /// Applies an entry of a definitions file to a copy of the topology, for a dry run. Returns whether the entry changes the copy.
+    fn dry_run_entry(&self, topology_copy: &mut Topology, entry: &ImportEntry) -> Result<bool> {
         let request = match entry {
             _ if entry.is_predeclared() => return Ok(false),
-            Entry::Host(host) => TopologyRequest::AddHost(host.as_str().into()),
-            Entry::Policy(it) => TopologyRequest::SetPolicy(it.policy()?),
-            Entry::Exchange(it) => TopologyRequest::DeclareExchange(Exchange {
-                name: Name::new(&*it.vhost, &*it.name),
-                kind: ExchangeKind::named(&it.kind).ok_or_else(|| {
-                    Kind::Invalid.because(format_args!("unknown exchange type '{}'", it.kind))
+            ImportEntry::Vhost(vhost) => TopologyRequest::AddHost(vhost.as_str().into()),
+            ImportEntry::Policy(definition) => TopologyRequest::SetPolicy(definition.policy()?),
+            ImportEntry::Exchange(exchange) => TopologyRequest::DeclareExchange(Exchange {
+                name: Name::new(&*exchange.vhost, &*exchange.name),
+                kind: ExchangeKind::named(&exchange.kind).ok_or_else(|| {
+                    Kind::Invalid.because(format_args!("unknown exchange type '{}'", exchange.kind))
                 })?,
-                is_durable: it.durable,
-                is_auto_delete: it.auto_delete,
-                is_internal: it.internal,
-                arguments: table_of(&it.arguments).table().encoded().to_vec(),
+                is_durable: exchange.durable,
+                is_auto_delete: exchange.auto_delete,
+                is_internal: exchange.internal,
+                arguments: json_to_table(&exchange.arguments).table().encoded().to_vec(),
                 policy: None,
             }),
-            Entry::Queue(it) => {
-                let declared = Declaration {
-                    name: Name::new(&*it.vhost, &*it.name),
-                    is_durable: it.durable,
-                    is_auto_delete: it.auto_delete,
+            ImportEntry::Queue(queue) => {
+                let declaration = Declaration {
+                    name: Name::new(&*queue.vhost, &*queue.name),
+                    is_durable: queue.durable,
+                    is_auto_delete: queue.auto_delete,
                     owner: None,
-                    arguments: table_of(&it.arguments).table().encoded().to_vec(),
+                    arguments: json_to_table(&queue.arguments).table().encoded().to_vec(),
                 };
-                self.routing.request_for(declared, self.gateway().env().random.next_u64(), true)?
+                let queue_id = self.gateway().env().random.next_u64();
+                // A dry run does not check the permission to read an existing topic.
+                self.queue_manager.declare_queue_request(
+                    declaration,
+                    queue_id,
+                    ExistingTopic::Adopt,
+                )?
             }
-            Entry::Binding(it) => TopologyRequest::Bind(Binding {
-                source: Name::new(&*it.vhost, &*it.source),
-                key: it.routing_key.as_str().into(),
-                target: it.target()?,
-                arguments: table_of(&it.arguments).table().normalized().into(),
+            ImportEntry::Binding(binding) => TopologyRequest::Bind(Binding {
+                source: Name::new(&*binding.vhost, &*binding.source),
+                key: binding.routing_key.as_str().into(),
+                target: binding.parse_target()?,
+                arguments: json_to_table(&binding.arguments).table().normalized().into(),
             }),
-            Entry::DefaultType(host, kind) => {
-                TopologyRequest::SetQuorumDefault(host.as_str().into(), is_quorum(kind)?)
+            ImportEntry::DefaultQueueType(vhost, queue_type) => TopologyRequest::SetQuorumDefault(
+                vhost.as_str().into(),
+                parse_is_quorum(queue_type)?,
+            ),
+            ImportEntry::OperatorPolicy(definition) => {
+                TopologyRequest::SetOperatorPolicy(definition.policy()?)
             }
-            Entry::OperatorPolicy(it) => TopologyRequest::SetOperatorPolicy(it.policy()?),
-            Entry::Parameters(all) => {
+            ImportEntry::Parameters(parameters) => {
                 let mut is_changed = false;
-                for parameter in all {
-                    is_changed |= self
-                        .rehearse_request(copy, TopologyRequest::SetParameter(parameter.clone()))?;
+                for parameter in parameters {
+                    is_changed |= self.dry_run_request(
+                        topology_copy,
+                        TopologyRequest::SetParameter(parameter.clone()),
+                    )?;
                 }
                 return Ok(is_changed);
             }
         };
-        self.rehearse_request(copy, request)
+        self.dry_run_request(topology_copy, request)
     }
 
-    fn rehearse_request(&self, copy: &mut Topology, request: TopologyRequest) -> Result<bool> {
-        Ok(copy.rehearse(request)?)
+    fn dry_run_request(
+        &self,
+        topology_copy: &mut Topology,
+        request: TopologyRequest,
+    ) -> Result<bool> {
+        Ok(topology_copy.rehearse(request)?)
     }
 
-    /// Sets the topic permissions and the limits of the users whose permissions are about to be imported.
-    /// A topic permission that cannot be set becomes a denial, so that its user gains nothing.
-    async fn restrict_users(
+    /// Imports the topic permissions and the limits from a RabbitMQ definitions file. This runs before the users get their permissions, so that they are never unrestricted.
+    ///
+    /// A topic permission that cannot be set becomes a deny ACL in `accounts`, so that its user gains nothing.
+    async fn import_user_restrictions(
         &self,
         file: &Json,
-        host: &str,
+        vhost: &str,
         accounts: &mut Accounts,
         report: &mut ImportReport,
     ) -> Result<()> {
-        let is_dry_run = accounts.is_dry_run;
-        let kept =
+        let mode = if accounts.is_dry_run { ImportMode::DryRun } else { ImportMode::Apply };
+        // A dry run tells which users the import will leave as they are.
+        let untouched_users =
             self.import_accounts(Accounts { is_dry_run: true, ..accounts.clone() }).await?.kept;
         let is_imported = |user: &str| {
-            check_user(user).is_ok()
-                && user != GUEST
+            validate_user_name(user).is_ok()
+                && user != GUEST_USER
                 && !self.is_super_user(user)
-                && kept.iter().all(|it| it != user)
+                && untouched_users.iter().all(|existing_user| existing_user != user)
         };
 
-        for entry in
-            entries(file, "topic_permissions").iter().filter(|it| is_imported(text(it, "user")))
+        for entry in section_entries(file, "topic_permissions")
+            .iter()
+            .filter(|entry| is_imported(string_field(entry, "user")))
         {
             let permission = TopicPermissionDefinition {
-                user: text(entry, "user").to_owned(),
-                vhost: entry["vhost"].as_str().unwrap_or(host).to_owned(),
-                exchange: text(entry, "exchange").to_owned(),
-                write: text(entry, "write").to_owned(),
-                read: text(entry, "read").to_owned(),
+                user: string_field(entry, "user").to_owned(),
+                vhost: entry["vhost"].as_str().unwrap_or(vhost).to_owned(),
+                exchange: string_field(entry, "exchange").to_owned(),
+                write: string_field(entry, "write").to_owned(),
+                read: string_field(entry, "read").to_owned(),
             };
-            match self.set_parameters(vec![permission.parameter()], is_dry_run).await {
+            match self.import_parameters(vec![permission.to_set_parameter()], mode).await {
                 Ok(is_changed) => {
-                    report.count(is_changed);
+                    report.count_entry(is_changed);
                     // An export writes a denial as this pattern, which allows no routing key.
-                    let is_closed = |pattern: &str| pattern == "^$";
-                    accounts.rules.extend(denials_for(
+                    let allows_no_key = |pattern: &str| pattern == "^$";
+                    accounts.rules.extend(deny_acls_for(
                         &permission,
-                        is_closed,
+                        allows_no_key,
                         "it allows no key",
                         &mut report.notes,
                     ));
                 }
                 Err(error) => {
-                    let is_limited = |pattern: &str| !matches!(pattern, ".*" | "^.*" | "^.*$");
-                    accounts.rules.extend(denials_for(
+                    let restricts_keys = |pattern: &str| !matches!(pattern, ".*" | "^.*" | "^.*$");
+                    accounts.rules.extend(deny_acls_for(
                         &permission,
-                        is_limited,
+                        restricts_keys,
                         &error.message,
                         &mut report.notes,
                     ));
@@ -410,37 +477,38 @@ impl AmqpAgent {
             }
         }
 
-        for (index, entry) in entries(file, "users").iter().enumerate() {
-            let user = text(entry, "name");
-            let outcome = match limits_in(&entry["limits"], LimitScope::User, user) {
+        for (index, entry) in section_entries(file, "users").iter().enumerate() {
+            let user = string_field(entry, "name");
+            let outcome = match parse_limits(&entry["limits"], LimitScope::User, user) {
                 Ok(limits) if limits.is_empty() || !is_imported(user) => continue,
-                Ok(limits) => self.set_parameters(limits, is_dry_run).await,
+                Ok(limits) => self.import_parameters(limits, mode).await,
                 Err(error) => Err(error),
             };
             match outcome {
-                Ok(is_changed) => report.count(is_changed),
-                Err(error) => report.refuse("users", index, entry, &error.message),
+                Ok(is_changed) => report.count_entry(is_changed),
+                Err(error) => report.record_rejection("users", index, entry, &error.message),
             }
         }
         Ok(())
     }
 
-    /// Imports the users with their passwords, tags and permissions, and adds the results to `report`. It skips `guest` and super users.
+    /// Imports the users of a RabbitMQ definitions file with their passwords, tags and permissions, and adds the results to `report`. Skips `guest` and super users.
     async fn import_users(
         &self,
         file: &Json,
-        host: &str,
-        is_dry_run: bool,
+        vhost: &str,
+        mode: ImportMode,
         report: &mut ImportReport,
     ) -> Result<()> {
+        let is_dry_run = mode == ImportMode::DryRun;
         let mut accounts = Accounts { is_dry_run, ..Accounts::default() };
-        let mut passwords = Vec::new();
+        let mut new_passwords = Vec::new();
         let policy = self.gateway().guard().policy();
-        for section in ACCOUNTS {
-            for (index, entry) in entries(file, section).iter().enumerate() {
-                let user = text(entry, if section == "users" { "name" } else { "user" });
-                let outcome = check_user(user).and_then(|()| match section {
-                    _ if user == GUEST => Ok(()),
+        for section in ACCOUNT_SECTIONS {
+            for (index, entry) in section_entries(file, section).iter().enumerate() {
+                let user = string_field(entry, if section == "users" { "name" } else { "user" });
+                let outcome = validate_user_name(user).and_then(|()| match section {
+                    _ if user == GUEST_USER => Ok(()),
                     _ if self.is_super_user(user) => {
                         if section == "users" {
                             report.notes.push(format!(
@@ -450,54 +518,62 @@ impl AmqpAgent {
                         Ok(())
                     }
                     "users" => {
-                        let password = text(entry, "password");
-                        let is_same =
-                            |it: (&Hash, &Credential)| it.1.accepts(*it.0, password.as_bytes());
+                        let password = string_field(entry, "password");
+                        let matches_password = |(hash, credential): (&Hash, &Credential)| {
+                            credential.accepts(*hash, password.as_bytes())
+                        };
                         match policy.users().get(user) {
                             _ if password.is_empty() => {}
-                            None => passwords.push((user, password)),
-                            Some(all) if all.iter().take(1).any(is_same) => {}
+                            None => new_passwords.push((user, password)),
+                            Some(credentials)
+                                if credentials.iter().take(1).any(matches_password) => {}
+                            // The name belongs to an existing user with another password.
                             Some(_) => accounts.taken.push(user.to_owned()),
                         }
 
-                        accounts.replaced.extend(self.acls_of_tags(user));
-                        read_user(entry, &mut accounts, &mut report.notes)
+                        accounts.replaced.extend(self.acls_for_user_tags(user));
+                        collect_user(entry, &mut accounts, &mut report.notes)
                     }
                     "permissions" => {
-                        let mut entry = Json::Object(read(entry.clone())?);
-                        entry["vhost"] = json!(entry["vhost"].as_str().unwrap_or(host));
-                        let permission: Permission = read(entry)?;
-                        accounts.rules.extend(permission.rules()?);
+                        let mut entry = Json::Object(parse_definition(entry.clone())?);
+                        entry["vhost"] = json!(entry["vhost"].as_str().unwrap_or(vhost));
+                        let permission: Permission = parse_definition(entry)?;
+                        accounts.rules.extend(permission.to_acls()?);
                         accounts.replaced.extend(permission_acls(&policy, user, &permission.vhost));
                         Ok(())
                     }
+                    // Topic permissions are imported below, with the limits.
                     _ => Ok(()),
                 });
-                outcome
-                    .unwrap_or_else(|error| report.refuse(section, index, entry, &error.message));
+                outcome.unwrap_or_else(|error| {
+                    report.record_rejection(section, index, entry, &error.message);
+                });
             }
         }
 
-        let listed = BTreeSet::from_iter(entries(file, "users").iter().map(|it| text(it, "name")));
-        let named =
-            BTreeSet::from_iter(entries(file, "permissions").iter().map(|it| text(it, "user")));
-        for user in named
-            .difference(&listed)
-            .filter(|it| **it != GUEST && !policy.users().contains_key(**it))
+        let defined_users = BTreeSet::from_iter(
+            section_entries(file, "users").iter().map(|entry| string_field(entry, "name")),
+        );
+        let users_with_permissions = BTreeSet::from_iter(
+            section_entries(file, "permissions").iter().map(|entry| string_field(entry, "user")),
+        );
+        for user in users_with_permissions
+            .difference(&defined_users)
+            .filter(|name| **name != GUEST_USER && !policy.users().contains_key(**name))
         {
             report.notes.push(format!(
                 "there is no user {user}, so its permissions wait for one of that name"
             ));
         }
 
-        if entries(file, "users").iter().any(|it| it["name"] == GUEST) {
+        if section_entries(file, "users").iter().any(|entry| entry["name"] == GUEST_USER) {
             report.notes.push("the user guest is left out with its permissions, because RabbitMQ lets it in only on loopback".to_owned());
         }
 
-        self.restrict_users(file, host, &mut accounts, report).await?;
-        let mut imported = self.import_accounts(accounts).await?;
-        for (user, password) in passwords {
-            imported.added += 1;
+        self.import_user_restrictions(file, vhost, &mut accounts, report).await?;
+        let mut import_result = self.import_accounts(accounts).await?;
+        for (user, password) in new_passwords {
+            import_result.added += 1;
             if !is_dry_run {
                 self.change_policy(Change::password(
                     user,
@@ -508,18 +584,19 @@ impl AmqpAgent {
             }
         }
 
-        report.added += imported.added;
-        report.unchanged += imported.unchanged;
-        report.notes.extend(imported.notes());
+        report.added += import_result.added;
+        report.unchanged += import_result.unchanged;
+        report.notes.extend(import_result.notes());
         Ok(())
     }
 }
 
-/// Adds a user's password hash and the ACLs for its tags to `accounts`, with notes on what is not carried over.
-fn read_user(entry: &Json, accounts: &mut Accounts, notes: &mut Vec<String>) -> Result<()> {
-    let name = text(entry, "name");
-    match text(entry, "password_hash") {
-        _ if !text(entry, "password").is_empty() => {}
+/// Adds the password hash of a user entry and the ACLs for its RabbitMQ tags to `accounts`, with notes on what is not carried over.
+fn collect_user(entry: &Json, accounts: &mut Accounts, notes: &mut Vec<String>) -> Result<()> {
+    let name = string_field(entry, "name");
+    match string_field(entry, "password_hash") {
+        // The caller sets a plain-text password, which takes precedence over the hash.
+        _ if !string_field(entry, "password").is_empty() => {}
         "" => notes.push(format!(
             "the user {name} has no password, so it needs a certificate or a token with that name"
         )),
@@ -527,84 +604,91 @@ fn read_user(entry: &Json, accounts: &mut Accounts, notes: &mut Vec<String>) -> 
             let credential = Credential::of_rabbitmq(hash, entry["hashing_algorithm"].as_str());
             accounts
                 .users
-                .push((name.to_owned(), credential.map_err(|it| Kind::Invalid.because(it))?));
+                .push((name.to_owned(), credential.map_err(|error| Kind::Invalid.because(error))?));
         }
     }
 
-    for tag in tags_in(entry) {
-        accounts.rules.extend(acls_of_tag(name, tag));
+    for tag in parse_tags(entry) {
+        accounts.rules.extend(acls_for_tag(name, tag));
         match tag {
             "administrator" => notes.push(format!("the administrator {name} can change all users and ACLs, also those of other protocols")),
-            _ if TAGS.contains(&tag) => {}
+            _ if USER_TAGS.contains(&tag) => {}
             _ => notes.push(format!("the tag {tag} of the user {name} is left out")),
         }
     }
     Ok(())
 }
 
-/// Returns ACLs that deny the whole exchange, one for each action whose pattern `is_denied` selects. Adds a note with `why` for each.
-fn denials_for(
+/// Replaces a RabbitMQ topic permission with ACLs that deny the whole exchange, one for each action whose pattern `is_denied` selects. Adds a note with `reason` for each.
+fn deny_acls_for(
     permission: &TopicPermissionDefinition,
     is_denied: fn(&str) -> bool,
-    why: &str,
+    reason: &str,
     notes: &mut Vec<String>,
 ) -> Vec<Acl> {
     let TopicPermissionDefinition { user, vhost, exchange, write, read } = permission;
     let resource = exchange_resource(vhost, exchange);
-    let limited = [(Action::Write, write), (Action::Read, read)]
+    let denied_actions = [(Action::Write, write), (Action::Read, read)]
         .into_iter()
         .filter(|(_, pattern)| is_denied(pattern))
         .map(|(action, _)| action);
     let deny = |action: Action| {
-        notes.push(format!("the user {user} may not {} the exchange {exchange} at all, because of its topic permission: {why}; `walser acl remove` ends that denial", action.name()));
+        notes.push(format!("the user {user} may not {} the exchange {exchange} at all, because of its topic permission: {reason}; `walser acl remove` ends that denial", action.name()));
         Acl {
             allows: false,
             ..Acl::allowing(&principal_of(user), action, Resource::topic(&resource))
         }
     };
-    limited.map(deny).collect()
+    denied_actions.map(deny).collect()
 }
 
 /// Reports what an import has not carried over: policy keys without effect, unsupported parameters, and unknown sections.
 fn report_unsupported(file: &Json, topology: &Topology, report: &mut ImportReport) {
-    for entry in entries(file, "policies") {
-        let Ok(policy) = read::<PolicyDefinition>(entry.clone()).and_then(|it| it.policy()) else {
+    for entry in section_entries(file, "policies") {
+        let Ok(policy) = parse_definition::<PolicyDefinition>(entry.clone())
+            .and_then(|definition| definition.policy())
+        else {
             continue;
         };
         report.notes.extend(
-            policy.unserved().map(|it| {
-                format!("the key {it} of the policy {} has no effect", policy.name.local)
+            policy.unserved().map(|key| {
+                format!("the key {key} of the policy {} has no effect", policy.name.local)
             }),
         );
-        for kind in [QueueType::Classic, QueueType::Quorum, QueueType::Stream] {
-            let Some(key) = policy.lacked_key(kind) else { continue };
-            let of_type = topology.queues().filter(|it| it.rules.kind == kind);
-            let passed = of_type.map(|it| &it.declared.name).find(|it| policy.matches(it));
-            report.notes.extend(passed.map(|it| {
-                format!("as in RabbitMQ, the policy {} applies to no {} queue such as {}, because of its key {key}", policy.name.local, kind.name(), it.local)
+        for queue_type in [QueueType::Classic, QueueType::Quorum, QueueType::Stream] {
+            let Some(key) = policy.lacked_key(queue_type) else { continue };
+            let queues_of_type = topology.queues().filter(|queue| queue.rules.kind == queue_type);
+            let skipped_queue =
+                queues_of_type.map(|queue| &queue.declared.name).find(|name| policy.matches(name));
+            report.notes.extend(skipped_queue.map(|queue_name| {
+                format!("as in RabbitMQ, the policy {} applies to no {} queue such as {}, because of its key {key}", policy.name.local, queue_type.name(), queue_name.local)
             }));
         }
     }
 
-    let is_served =
-        |entry: &&Json| [OPERATOR_POLICY, HOST_LIMITS].contains(&text(entry, "component"));
-    let unserved = Vec::from_iter(entries(file, "parameters").iter().filter(|it| !is_served(it)));
-    for entry in &unserved {
+    let is_supported =
+        |entry: &&Json| [OPERATOR_POLICY, VHOST_LIMITS].contains(&string_field(entry, "component"));
+    let unsupported_parameters = Vec::from_iter(
+        section_entries(file, "parameters").iter().filter(|entry| !is_supported(entry)),
+    );
+    for entry in &unsupported_parameters {
         report.notes.push(format!(
             "the {} {} is left out",
-            text(entry, "component"),
-            text(entry, "name")
+            string_field(entry, "component"),
+            string_field(entry, "name")
         ));
     }
-    let is_counted = report.left_out.iter().any(|it| it.0 == "parameters");
-    if !unserved.is_empty() && !is_counted {
-        report.left_out.push(("parameters".to_owned(), unserved.len()));
+    let is_already_reported = report.left_out.iter().any(|(section, _)| section == "parameters");
+    if !unsupported_parameters.is_empty() && !is_already_reported {
+        report.left_out.push(("parameters".to_owned(), unsupported_parameters.len()));
     }
 
-    let is_read =
-        |name: &&String| STEPS.iter().any(|it| it.1 == *name) || ACCOUNTS.contains(&name.as_str());
-    let sections = file.as_object().into_iter().flat_map(|it| it.keys());
+    let is_known_section = |name: &&String| {
+        IMPORT_STEPS.iter().any(|(_, section)| section == *name)
+            || ACCOUNT_SECTIONS.contains(&name.as_str())
+    };
+    let sections = file.as_object().into_iter().flat_map(|object| object.keys());
     sections
-        .filter(|it| !is_read(it) && *it != "walser_notes")
-        .for_each(|it| report.leave_out(file, it));
+        .filter(|section| !is_known_section(section) && *section != "walser_notes")
+        .for_each(|section| report.record_skipped_section(file, section));
 }

@@ -7,9 +7,9 @@ use broker::topology::{Name, Policy, Scope, TopologyRequest};
 use gateway::{Kind, Result, no_such};
 use serde::{Deserialize, Serialize};
 
-use super::definitions::{Arguments, arguments_of, default_host, table_of};
+use super::definitions::{Arguments, default_host, json_to_table, table_to_json};
 use crate::agent::AmqpAgent;
-use crate::permissions::Protected;
+use crate::permissions::AclTarget;
 
 /// A policy.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -37,27 +37,28 @@ fn all() -> String {
 }
 
 impl From<&Policy> for PolicyDefinition {
-    fn from(it: &Policy) -> PolicyDefinition {
+    fn from(policy: &Policy) -> PolicyDefinition {
         PolicyDefinition {
-            vhost: it.name.host.to_string(),
-            name: it.name.local.to_string(),
-            pattern: it.pattern.as_str().to_owned(),
-            apply_to: it.scope.name().to_owned(),
-            priority: it.priority,
-            definition: arguments_of(&it.definition),
+            vhost: policy.name.host.to_string(),
+            name: policy.name.local.to_string(),
+            pattern: policy.pattern.as_str().to_owned(),
+            apply_to: policy.scope.name().to_owned(),
+            priority: policy.priority,
+            definition: table_to_json(&policy.definition),
         }
     }
 }
 
 impl PolicyDefinition {
     /// Describes the policy for the audit log.
-    fn subject(&self, policy: &Policy) -> String {
+    fn audit_subject(&self, policy: &Policy) -> String {
         format!("{}: {}", policy.name, serde_json::json!([self.pattern, self.definition]))
     }
 
     /// Converts the definition to a policy. Fails if `apply-to` is unknown.
+    #[deprecated = "RN:pub:8529756:policy:to_policy"]
     pub fn policy(&self) -> Result<Policy> {
-        let unknown = || {
+        let unknown_scope_error = || {
             Kind::Invalid.because(
                 "apply-to is all, queues, classic_queues, quorum_queues, streams or exchanges",
             )
@@ -65,9 +66,9 @@ impl PolicyDefinition {
         Ok(Policy {
             name: Name::new(&*self.vhost, &*self.name),
             pattern: self.pattern.clone().into(),
-            scope: Scope::named(&self.apply_to).ok_or_else(unknown)?,
+            scope: Scope::named(&self.apply_to).ok_or_else(unknown_scope_error)?,
             priority: self.priority,
-            definition: table_of(&self.definition).table().normalized(),
+            definition: json_to_table(&self.definition).table().normalized(),
         })
     }
 }
@@ -75,77 +76,85 @@ impl PolicyDefinition {
 impl AmqpAgent {
     /// Fails unless the caller is an administrator, or a policymaker with a permission in the virtual host. The check is strict because a
     /// policy can redirect the messages of all queues there.
-    fn require_policymaker(&self, host: &str) -> Result<()> {
-        let is_member = self.may_by_pattern(Action::Describe, &Protected::exchange(host, ""));
-        if is_member && self.may(Action::Alter, Resource::topic(MANAGEMENT)) {
+    fn require_policymaker(&self, vhost: &str) -> Result<()> {
+        // The default exchange, whose name is empty, stands for its virtual host in ACLs.
+        let has_vhost_permission =
+            self.is_allowed_by_pattern(Action::Describe, &AclTarget::exchange(vhost, ""));
+        if has_vhost_permission && self.may(Action::Alter, Resource::topic(MANAGEMENT)) {
             Ok(())
         } else {
-            self.require(Action::Alter, Resource::CLUSTER).map_err(|it| {
-                it.kind.because("Policies need the tag policymaker and a permission in the virtual host, or an administrator.")
+            self.require(Action::Alter, Resource::CLUSTER).map_err(|error| {
+                error.kind.because("Policies need the tag policymaker and a permission in the virtual host, or an administrator.")
             })
         }
     }
 
-    /// The policies of a virtual host, or of all that the caller sees.
-    pub fn policies(&self, host: Option<&str>) -> Result<Vec<PolicyDefinition>> {
-        self.shown(host, self.gateway().image().topology().policies())
+    /// Lists the policies of one virtual host, or (with `None`) of all that the caller may describe.
+    #[deprecated = "RN:pub:2954372:policies:list_policies"]
+    pub fn policies(&self, vhost: Option<&str>) -> Result<Vec<PolicyDefinition>> {
+        self.visible_policies(vhost, self.gateway().image().topology().policies())
     }
 
-    /// The operator policies of a virtual host, or of all that the caller sees.
-    pub fn operator_policies(&self, host: Option<&str>) -> Result<Vec<PolicyDefinition>> {
-        self.shown(host, self.gateway().image().topology().operator_policies())
+    /// Lists the operator policies of one virtual host, or (with `None`) of all that the caller may describe.
+    #[deprecated = "RN:pub:5318371:operator_policies:list_operator_policies"]
+    pub fn operator_policies(&self, vhost: Option<&str>) -> Result<Vec<PolicyDefinition>> {
+        self.visible_policies(vhost, self.gateway().image().topology().operator_policies())
     }
 
-    /// Converts those of the policies that are in `host`, or in any virtual host that the caller sees.
-    fn shown<'a>(
+    /// Returns the definitions of those `policies` whose virtual host the caller may describe. With `vhost`, only that one counts.
+    fn visible_policies<'a>(
         &self,
-        host: Option<&str>,
-        all: impl Iterator<Item = &'a Arc<Policy>>,
+        vhost: Option<&str>,
+        policies: impl Iterator<Item = &'a Arc<Policy>>,
     ) -> Result<Vec<PolicyDefinition>> {
-        self.require_host(host)?;
-        let mut hosts = self.hosts();
-        hosts.retain(|it| host.is_none_or(|host| **it == *host));
+        self.require_vhost_exists(vhost)?;
+        let mut visible_vhosts = self.hosts();
+        visible_vhosts.retain(|name| vhost.is_none_or(|vhost| **name == *vhost));
 
-        let shown = all.filter(|it| hosts.binary_search(&it.name.host).is_ok());
-        Ok(shown.map(|it| (&**it).into()).collect())
+        let visible =
+            policies.filter(|policy| visible_vhosts.binary_search(&policy.name.host).is_ok());
+        Ok(visible.map(|policy| (&**policy).into()).collect())
     }
 
-    /// Adds an operator policy, or replaces it. Returns whether anything has changed.
+    /// Adds or replaces a RabbitMQ operator policy. Returns whether anything has changed. A request without effect is not audited.
     pub async fn set_operator_policy(&self, definition: &PolicyDefinition) -> Result<bool> {
         self.require(Action::Alter, Resource::CLUSTER)?;
         let policy = definition.policy()?;
-        let subject = definition.subject(&policy);
-        match self.routing.change_topology(TopologyRequest::SetOperatorPolicy(policy)).await {
+        let subject = definition.audit_subject(&policy);
+        match self.queue_manager.change_topology(TopologyRequest::SetOperatorPolicy(policy)).await {
             Ok(false) => Ok(false),
             outcome => self.audit("SetOperatorPolicy", &subject, outcome),
         }
     }
 
-    /// Deletes an operator policy.
-    pub async fn delete_operator_policy(&self, host: &str, name: &str) -> Result<()> {
+    /// Deletes a RabbitMQ operator policy. Fails if there is none of that name.
+    pub async fn delete_operator_policy(&self, vhost: &str, name: &str) -> Result<()> {
         self.require(Action::Alter, Resource::CLUSTER)?;
-        let wanted = Name::new(host, name);
+        let policy_name = Name::new(vhost, name);
         match self
-            .routing
-            .change_topology(TopologyRequest::DeleteOperatorPolicy(wanted.clone()))
+            .queue_manager
+            .change_topology(TopologyRequest::DeleteOperatorPolicy(policy_name.clone()))
             .await
         {
             Ok(false) => Err(no_such("operator policy", name)),
-            outcome => self.audit("DeleteOperatorPolicy", &wanted.to_string(), outcome.map(drop)),
+            outcome => {
+                self.audit("DeleteOperatorPolicy", &policy_name.to_string(), outcome.map(drop))
+            }
         }
     }
 
-    /// Adds a policy, or replaces it. Returns whether anything has changed.
+    /// Adds or replaces a RabbitMQ policy, which sets arguments of the queues and exchanges that it matches. Returns whether anything has changed.
     pub async fn set_policy(&self, definition: &PolicyDefinition) -> Result<bool> {
         self.require_policymaker(&definition.vhost)?;
         let policy = definition.policy()?;
+        // A policy can redirect messages, so anybody but an administrator needs permission to write to its targets.
         if !self.may(Action::Alter, Resource::CLUSTER) {
-            self.require_targets(&policy)?;
+            self.require_policy_targets(&policy)?;
         }
-        let subject = definition.subject(&policy);
+        let subject = definition.audit_subject(&policy);
         let image = self.gateway().image();
         match self
-            .routing
+            .queue_manager
             .change_topology_for(Some(self), &image, TopologyRequest::SetPolicy(policy))
             .await
         {
@@ -154,13 +163,17 @@ impl AmqpAgent {
         }
     }
 
-    /// Deletes a policy.
-    pub async fn delete_policy(&self, host: &str, name: &str) -> Result<()> {
-        self.require_policymaker(host)?;
-        let wanted = Name::new(host, name);
-        match self.routing.change_topology(TopologyRequest::DeletePolicy(wanted.clone())).await {
+    /// Deletes a RabbitMQ policy. Fails if there is none of that name.
+    pub async fn delete_policy(&self, vhost: &str, name: &str) -> Result<()> {
+        self.require_policymaker(vhost)?;
+        let policy_name = Name::new(vhost, name);
+        match self
+            .queue_manager
+            .change_topology(TopologyRequest::DeletePolicy(policy_name.clone()))
+            .await
+        {
             Ok(false) => Err(no_such("policy", name)),
-            outcome => self.audit("DeletePolicy", &wanted.to_string(), outcome.map(drop)),
+            outcome => self.audit("DeletePolicy", &policy_name.to_string(), outcome.map(drop)),
         }
     }
 }

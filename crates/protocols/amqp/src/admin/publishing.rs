@@ -34,31 +34,36 @@ impl AmqpAgent {
     #[env::boxed]
     pub async fn publish(&self, message: &AmqpMessage) -> Result<()> {
         let AmqpMessage { vhost, exchange, key, headers, body } = message;
-        let is_short = headers.keys().chain([exchange, key]).all(|it| it.len() < 256);
-        Kind::Invalid.unless(is_short, "A name or a key has at most 255 bytes.")?;
+        let fits_short_string = headers.keys().chain([exchange, key]).all(|name| name.len() < 256);
+        Kind::Invalid.unless(fits_short_string, "A name or a key has at most 255 bytes.")?;
         let mut table = TableBuilder::default();
         for (name, value) in headers {
             table.put(name, Value::text(value));
         }
 
         let headers = (!headers.is_empty()).then(|| table.table());
+        // Delivery mode 2 means persistent.
         let properties =
             Properties { headers, delivery_mode: Some(2), ..Properties::default() }.encode().into();
         let message =
             Message { exchange, key, properties, body: body.as_bytes(), ..Message::default() };
-        let is_routed = self.send(vhost, &message).await?;
+        let is_routed = self.publish_and_confirm(vhost, &message).await?;
         Kind::NotFound
             .unless(is_routed, "No queue is bound for this message; 'walser route' says why.")
     }
 
-    /// Publishes a message to a virtual host, and waits until it is stored. Returns whether it was routed to any queue.
-    pub(crate) async fn send(&self, host: &str, message: &Message<'_>) -> Result<bool> {
-        let mut publisher = Publisher::new(self.operate(host)?);
+    /// Publishes an operator's message to a virtual host, and waits until it is stored. Returns whether it was routed to any queue. Fails if a queue rejects it.
+    pub(crate) async fn publish_and_confirm(
+        &self,
+        vhost: &str,
+        message: &Message<'_>,
+    ) -> Result<bool> {
+        let mut publisher = Publisher::new(self.connect_as_operator(vhost)?);
         let is_routed = publisher.publish_mandatory(message)?;
-        let progress = std::future::poll_fn(|context| publisher.poll(context)).await;
-        progress.error.map_or(Ok(()), Err)?;
+        let outcome = std::future::poll_fn(|context| publisher.poll(context)).await;
+        outcome.error.map_or(Ok(()), Err)?;
         Kind::Conflict.unless(
-            progress.refused.is_empty(),
+            outcome.refused.is_empty(),
             "The message's queue is full, or has just been deleted.",
         )?;
         Ok(is_routed)

@@ -6,9 +6,11 @@ use gateway::admin::json;
 use serde::{Deserialize, Serialize};
 
 use super::definitions::{BindingDefinition, ExchangeDefinition, QueueDefinition};
+use super::import::ImportMode;
 use crate::agent::AmqpAgent;
+use crate::session::connection::BindingChange;
 
-/// A request of the command line. Each has the arguments and the answer of the agent's operation.
+/// A request of the command line. Each has the arguments and the response of the agent's operation.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AmqpRequest {
@@ -68,46 +70,47 @@ impl AdminRequest for AmqpRequest {
         let agent = AmqpAgent::new(agent);
         match self {
             AmqpRequest::Hosts => json(&Ok(agent.hosts())),
-            AmqpRequest::AddHost(host) => json(&agent.add_host(&host).await),
-            AmqpRequest::DeleteHost(host) => json(&agent.delete_host(&host).await),
-            AmqpRequest::Exchanges(host) => json(&agent.exchanges(host.as_deref())),
-            AmqpRequest::Bindings(host) => json(&agent.bindings(host.as_deref())),
-            AmqpRequest::Queues(host, prefix, after, count) => {
-                json(&agent.queues(host.as_deref(), &prefix, (&after.0, &after.1), count).await)
+            AmqpRequest::AddHost(vhost) => json(&agent.add_host(&vhost).await),
+            AmqpRequest::DeleteHost(vhost) => json(&agent.delete_host(&vhost).await),
+            AmqpRequest::Exchanges(vhost) => json(&agent.exchanges(vhost.as_deref())),
+            AmqpRequest::Bindings(vhost) => json(&agent.bindings(vhost.as_deref())),
+            AmqpRequest::Queues(vhost, prefix, after, count) => {
+                json(&agent.queues(vhost.as_deref(), &prefix, (&after.0, &after.1), count).await)
             }
-            AmqpRequest::Queue(host, name) => json(&agent.queue(&host, &name).await),
+            AmqpRequest::Queue(vhost, name) => json(&agent.queue(&vhost, &name).await),
             AmqpRequest::DeclareExchange(exchange) => {
                 json(&agent.declare_exchange(&exchange).await)
             }
             AmqpRequest::DeclareQueue(queue) => json(&agent.declare_queue(&queue).await),
-            AmqpRequest::SetBinding(binding, is_wanted) => {
-                json(&agent.set_binding(&binding, is_wanted).await)
+            AmqpRequest::SetBinding(binding, is_bind) => {
+                let change = if is_bind { BindingChange::Bind } else { BindingChange::Unbind };
+                json(&agent.set_binding(&binding, change).await)
             }
-            AmqpRequest::Purge(host, name) => json(&agent.purge_queue(&host, &name).await),
-            AmqpRequest::DeleteQueue(host, name) => json(&agent.delete_queue(&host, &name).await),
-            AmqpRequest::DeleteExchange(host, name) => {
-                json(&agent.delete_exchange(&host, &name).await)
+            AmqpRequest::Purge(vhost, name) => json(&agent.purge_queue(&vhost, &name).await),
+            AmqpRequest::DeleteQueue(vhost, name) => json(&agent.delete_queue(&vhost, &name).await),
+            AmqpRequest::DeleteExchange(vhost, name) => {
+                json(&agent.delete_exchange(&vhost, &name).await)
             }
-            AmqpRequest::Import(file, host) => {
-                let is_dry_run = false;
-                json(&Box::pin(agent.import_definitions(&file, &host, is_dry_run)).await)
+            AmqpRequest::Import(file, vhost) => {
+                json(&Box::pin(agent.import_definitions(&file, &vhost, ImportMode::Apply)).await)
             }
-            AmqpRequest::Rehearse(file, host) => {
-                let is_dry_run = true;
-                json(&Box::pin(agent.import_definitions(&file, &host, is_dry_run)).await)
+            AmqpRequest::Rehearse(file, vhost) => {
+                json(&Box::pin(agent.import_definitions(&file, &vhost, ImportMode::DryRun)).await)
             }
-            AmqpRequest::Export(host) => json(&agent.export_definitions(host.as_deref())),
-            AmqpRequest::SetDefaultType(host, kind) => {
-                json(&agent.set_default_type(&host, &kind).await)
+            AmqpRequest::Export(vhost) => json(&agent.export_definitions(vhost.as_deref())),
+            AmqpRequest::SetDefaultType(vhost, queue_type) => {
+                json(&agent.set_default_type(&vhost, &queue_type).await)
             }
-            AmqpRequest::Policies(host) => json(&agent.policies(host.as_deref())),
+            AmqpRequest::Policies(vhost) => json(&agent.policies(vhost.as_deref())),
             AmqpRequest::SetPolicy(policy) => json(&agent.set_policy(&policy).await),
-            AmqpRequest::DeletePolicy(host, name) => json(&agent.delete_policy(&host, &name).await),
-            AmqpRequest::Publish(message) => json(&agent.publish(&message).await),
-            AmqpRequest::Consume(host, exchange, name) => {
-                json(&agent.consume(&host, exchange.as_deref(), &name).await)
+            AmqpRequest::DeletePolicy(vhost, name) => {
+                json(&agent.delete_policy(&vhost, &name).await)
             }
-            AmqpRequest::TopicsOfDeadLetters => json(&Ok(agent.topics_with_any_dead_letters())),
+            AmqpRequest::Publish(message) => json(&agent.publish(&message).await),
+            AmqpRequest::Consume(vhost, exchange, name) => {
+                json(&agent.consume(&vhost, exchange.as_deref(), &name).await)
+            }
+            AmqpRequest::TopicsOfDeadLetters => json(&Ok(agent.all_dead_letter_topics())),
         }
     }
 }

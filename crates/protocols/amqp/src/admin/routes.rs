@@ -1,6 +1,7 @@
 //! AMQP and STOMP: virtual hosts, exchanges, bindings and queues. In a path, the virtual host `/` is `%2F`.
 
 use crate::agent::AmqpAgent;
+use crate::session::connection::BindingChange;
 use broker::access::Action;
 use http::api::page::All;
 use http::api::page::limit;
@@ -44,7 +45,7 @@ pub fn routes() -> Vec<Route> {
     ]
 }
 
-fn agent(call: &Call) -> AmqpAgent {
+fn amqp_agent(call: &Call) -> AmqpAgent {
     AmqpAgent::new(call.agent.clone())
 }
 
@@ -85,103 +86,109 @@ struct AmqpDropped {
     messages: i64,
 }
 
-fn changed(changed: bool) -> Json<AmqpChange> {
+fn change_response(changed: bool) -> Json<AmqpChange> {
     Json(AmqpChange { changed })
 }
 
 async fn hosts(call: Call, (): ()) -> Result<Json<All<VirtualHost>>> {
     Ok(Json(All {
-        items: agent(&call).hosts().iter().map(|it| VirtualHost { name: it.to_string() }).collect(),
+        items: amqp_agent(&call)
+            .hosts()
+            .iter()
+            .map(|name| VirtualHost { name: name.to_string() })
+            .collect(),
     }))
 }
 
-async fn add_host(call: Call, Json(host): Json<VirtualHost>) -> Result<Json<AmqpChange>> {
-    Ok(changed(agent(&call).add_host(&host.name).await?))
+async fn add_host(call: Call, Json(vhost): Json<VirtualHost>) -> Result<Json<AmqpChange>> {
+    Ok(change_response(amqp_agent(&call).add_host(&vhost.name).await?))
 }
 
 async fn delete_host(call: Call, (): ()) -> Result<()> {
-    Ok(agent(&call).delete_host(call.name("vhost")).await.map(drop)?)
+    Ok(amqp_agent(&call).delete_host(call.name("vhost")).await.map(drop)?)
 }
 
 async fn exchanges(call: Call, (): ()) -> Result<Json<All<ExchangeDefinition>>> {
-    Ok(Json(All { items: agent(&call).exchanges(Some(call.name("vhost")))? }))
+    Ok(Json(All { items: amqp_agent(&call).exchanges(Some(call.name("vhost")))? }))
 }
 
 async fn bindings(call: Call, (): ()) -> Result<Json<All<BindingDefinition>>> {
-    Ok(Json(All { items: agent(&call).bindings(Some(call.name("vhost")))? }))
+    Ok(Json(All { items: amqp_agent(&call).bindings(Some(call.name("vhost")))? }))
 }
 
 /// Lists one page of a virtual host's queues. The cursor is the name of the last one, if more follow.
-async fn queues(call: Call, Query(wanted): Query<Queues>) -> Result<Json<AmqpQueues>> {
-    let host = call.name("vhost");
-    let count = limit(wanted.limit, 100)?;
+async fn queues(call: Call, Query(query): Query<Queues>) -> Result<Json<AmqpQueues>> {
+    let vhost = call.name("vhost");
+    let count = limit(query.limit, 100)?;
     if count > LISTED_MAX {
         return Err(invalid("A page has at most 500 queues."));
     }
 
-    let mut items =
-        agent(&call).queues(Some(host), &wanted.prefix, (host, &wanted.cursor), count + 1).await?;
+    let mut items = amqp_agent(&call)
+        .queues(Some(vhost), &query.prefix, (vhost, &query.cursor), count + 1)
+        .await?;
     let has_more = items.len() > count;
     items.truncate(count);
-    let cursor = if has_more { items.last().map(|it| it.definition.name.clone()) } else { None };
+    let cursor =
+        if has_more { items.last().map(|queue| queue.definition.name.clone()) } else { None };
     Ok(Json(AmqpQueues { cursor, items }))
 }
 
 async fn queue(call: Call, (): ()) -> Result<Json<QueueView>> {
-    Ok(Json(agent(&call).queue(call.name("vhost"), call.name("queue")).await?))
+    Ok(Json(amqp_agent(&call).queue(call.name("vhost"), call.name("queue")).await?))
 }
 
 async fn activity(call: Call, (): ()) -> Result<Json<super::activity::Activity>> {
-    Ok(Json(agent(&call).activity(call.name("vhost"), call.name("queue")).await?))
+    Ok(Json(amqp_agent(&call).activity(call.name("vhost"), call.name("queue")).await?))
 }
 
 async fn declare_queue(call: Call, Json(queue): Json<QueueDefinition>) -> Result<Json<AmqpChange>> {
-    Ok(changed(agent(&call).declare_queue(&queue).await?))
+    Ok(change_response(amqp_agent(&call).declare_queue(&queue).await?))
 }
 
 async fn declare_exchange(
     call: Call,
     Json(exchange): Json<ExchangeDefinition>,
 ) -> Result<Json<AmqpChange>> {
-    Ok(changed(agent(&call).declare_exchange(&exchange).await?))
+    Ok(change_response(amqp_agent(&call).declare_exchange(&exchange).await?))
 }
 
 async fn bind(call: Call, Json(binding): Json<BindingDefinition>) -> Result<Json<AmqpChange>> {
-    Ok(changed(agent(&call).set_binding(&binding, true).await?))
+    Ok(change_response(amqp_agent(&call).set_binding(&binding, BindingChange::Bind).await?))
 }
 
 async fn unbind(call: Call, Json(binding): Json<BindingDefinition>) -> Result<Json<AmqpChange>> {
-    Ok(changed(agent(&call).set_binding(&binding, false).await?))
+    Ok(change_response(amqp_agent(&call).set_binding(&binding, BindingChange::Unbind).await?))
 }
 
 async fn purge(call: Call, (): ()) -> Result<Json<AmqpDropped>> {
     Ok(Json(AmqpDropped {
-        messages: agent(&call).purge_queue(call.name("vhost"), call.name("queue")).await?,
+        messages: amqp_agent(&call).purge_queue(call.name("vhost"), call.name("queue")).await?,
     }))
 }
 
 async fn delete_queue(call: Call, (): ()) -> Result<Json<AmqpDropped>> {
     Ok(Json(AmqpDropped {
-        messages: agent(&call).delete_queue(call.name("vhost"), call.name("queue")).await?,
+        messages: amqp_agent(&call).delete_queue(call.name("vhost"), call.name("queue")).await?,
     }))
 }
 
 async fn delete_exchange(call: Call, (): ()) -> Result<()> {
-    Ok(agent(&call).delete_exchange(call.name("vhost"), call.name("exchange")).await?)
+    Ok(amqp_agent(&call).delete_exchange(call.name("vhost"), call.name("exchange")).await?)
 }
 
 async fn publish(call: Call, Json(message): Json<super::publishing::AmqpMessage>) -> Result<()> {
-    Ok(agent(&call).publish(&message).await?)
+    Ok(amqp_agent(&call).publish(&message).await?)
 }
 
 async fn policies(call: Call, (): ()) -> Result<Json<All<PolicyDefinition>>> {
-    Ok(Json(All { items: agent(&call).policies(Some(call.name("vhost")))? }))
+    Ok(Json(All { items: amqp_agent(&call).policies(Some(call.name("vhost")))? }))
 }
 
 async fn set_policy(call: Call, Json(policy): Json<PolicyDefinition>) -> Result<Json<AmqpChange>> {
-    Ok(changed(agent(&call).set_policy(&policy).await?))
+    Ok(change_response(amqp_agent(&call).set_policy(&policy).await?))
 }
 
 async fn delete_policy(call: Call, (): ()) -> Result<()> {
-    Ok(agent(&call).delete_policy(call.name("vhost"), call.name("policy")).await?)
+    Ok(amqp_agent(&call).delete_policy(call.name("vhost"), call.name("policy")).await?)
 }

@@ -9,20 +9,23 @@ use serde::{Deserialize, Serialize};
 
 /// One connection.
 pub(crate) struct Client {
+    #[deprecated = "RN:pub:7144029:host:vhost"]
     pub host: Arc<str>,
     /// Its number among the connections of its node.
+    #[deprecated = "RN:pub:796588:number:connection_number"]
     pub number: Option<u64>,
     /// Set after the handshake. An operator's request has no handshake, so it is neither listed nor counted against limits.
-    pub greeting: OnceLock<Greeting>,
+    #[deprecated = "RN:pub:5416166:greeting:handshake"]
+    pub greeting: OnceLock<HandshakeInfo>,
     channels: Mutex<Vec<Weak<dyn ChannelProbe>>>,
 }
 
 /// What a client has said in its handshake.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Greeting {
+pub(crate) struct HandshakeInfo {
     /// Such as `AMQP 0-9-1`.
     pub protocol: String,
-    /// On a broker without logins, the name that the client has given.
+    /// On a broker without authentication, the name that the client has given.
     pub user: Arc<str>,
     /// The client properties, as an encoded field table.
     pub properties: Vec<u8>,
@@ -49,10 +52,12 @@ pub(crate) trait ChannelProbe: Send + Sync {
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ChannelView {
+    #[deprecated = "RN:pub:8702517:number:channel_number"]
     pub number: u16,
     /// The prefetch count for new consumers.
     pub prefetch: u16,
     pub shared_prefetch: u32,
+    #[deprecated = "RN:pub:132124:confirms:has_confirms"]
     pub confirms: bool,
     pub is_transactional: bool,
     pub unacknowledged: usize,
@@ -70,41 +75,52 @@ pub(crate) struct ClientView {
     /// Its id in the list of connections.
     pub id: String,
     pub peer: SocketAddr,
+    #[deprecated = "RN:pub:8921081:host:vhost"]
     pub host: Arc<str>,
-    pub greeting: Greeting,
+    #[deprecated = "RN:pub:3696742:greeting:handshake"]
+    pub greeting: HandshakeInfo,
     pub channels: Vec<ChannelView>,
 }
 
-impl Greeting {
-    pub(crate) fn new(protocol: &str, user: &str) -> Greeting {
-        Greeting { protocol: protocol.to_owned(), user: user.into(), ..Greeting::default() }
+impl HandshakeInfo {
+    pub(crate) fn new(protocol: &str, user: &str) -> HandshakeInfo {
+        HandshakeInfo {
+            protocol: protocol.to_owned(),
+            user: user.into(),
+            ..HandshakeInfo::default()
+        }
     }
 }
 
 impl Client {
-    pub(crate) fn new(host: Arc<str>, number: Option<u64>) -> Client {
-        Client { host, number, greeting: OnceLock::new(), channels: Mutex::default() }
+    pub(crate) fn new(vhost: Arc<str>, connection_number: Option<u64>) -> Client {
+        Client {
+            host: vhost,
+            number: connection_number,
+            greeting: OnceLock::new(),
+            channels: Mutex::default(),
+        }
     }
 
     pub(crate) fn add_channel(&self, probe: Weak<dyn ChannelProbe>) {
         let mut channels = self.channels.lock();
-        channels.retain(|it| it.strong_count() > 0);
+        channels.retain(|channel| channel.strong_count() > 0);
         channels.push(probe);
     }
 
-    pub(crate) fn channels(&self) -> Vec<ChannelView> {
-        let open = Vec::from_iter(self.channels.lock().iter().filter_map(Weak::upgrade));
-        open.iter().map(|probe| probe.view()).collect()
+    pub(crate) fn channel_views(&self) -> Vec<ChannelView> {
+        let open_channels = Vec::from_iter(self.channels.lock().iter().filter_map(Weak::upgrade));
+        open_channels.iter().map(|probe| probe.view()).collect()
     }
 
-    /// How much this connection counts against a limit: 1 for a connection limit that applies to it, or the number of its open channels.
-    pub(crate) fn usage(&self, limit: &Limit) -> usize {
-        let Some(Greeting { user, .. }) = self.greeting.get() else { return 0 };
+    /// Returns how much this connection counts against a limit: 1 for a connection limit that applies to it, or the number of its open channels for a channel limit. It counts nothing before its handshake is complete.
+    pub(crate) fn limit_usage(&self, limit: &Limit) -> usize {
+        let Some(HandshakeInfo { user, .. }) = self.greeting.get() else { return 0 };
         match limit {
-            Limit::HostConnections(host) => usize::from(*host == self.host),
+            Limit::HostConnections(vhost) => usize::from(*vhost == self.host),
             Limit::UserConnections(name) => usize::from(name == user),
             Limit::UserChannels(name) if name == user => {
-                self.channels.lock().iter().filter(|it| it.strong_count() > 0).count()
+                self.channels.lock().iter().filter(|channel| channel.strong_count() > 0).count()
             }
             Limit::UserChannels(_) | Limit::HostQueues(_) => 0,
         }

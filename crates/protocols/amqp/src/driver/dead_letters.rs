@@ -17,16 +17,19 @@ use records::stamps::{DEAD_LETTER_SOURCES, dead_letter_sources};
 use records::{Offset, Timestamp};
 
 use super::delays::Delay;
-use super::denials::RouteCheck;
-use super::round::{MissCause, MissedCopy, Report, Round, check_keys, keys_of, route};
-use super::routing::Routing;
+use super::publish_batch::{
+    MissCause, MissedCopy, PublishBatch, StoreResult, route_message, routing_keys,
+    validate_routing_keys,
+};
+use super::queue_manager::QueueManager;
+use super::route_acls::RouteAclCheck;
 use crate::message::Message;
 use crate::metrics::DropReason;
 use crate::naming::topic_of;
 
 /// Why a queue discards a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Cause {
+pub(crate) enum DeadLetterCause {
     Rejected,
     Expired,
     Full,
@@ -37,35 +40,48 @@ pub(crate) enum Cause {
 #[derive(Debug)]
 pub(crate) struct DeadLetter {
     pub offset: Offset,
+    #[deprecated = "RN:pub:3196891:level:priority_level"]
     pub level: usize,
-    pub cause: Cause,
+    pub cause: DeadLetterCause,
+    #[deprecated = "RN:pub:593799:deliveries:delivery_count"]
     pub deliveries: i16,
     /// The ids of the queues that still lack the dead letter. Empty before the first attempt.
     pub missing_queues: Vec<u64>,
-    /// An earlier attempt was refused by a topic, an ACL or a policy.
+    /// An earlier attempt was rejected by a topic, an ACL or a policy.
+    #[deprecated = "RN:pub:9635228:was_refused:was_rejected"]
     pub was_refused: bool,
 }
 
-impl Cause {
+impl DeadLetterCause {
+    /// Returns the cause as RabbitMQ names it in the header `x-death`.
     fn name(self) -> &'static str {
-        ["rejected", "expired", "maxlen", "delivery_limit"][self as usize]
+        match self {
+            DeadLetterCause::Rejected => "rejected",
+            DeadLetterCause::Expired => "expired",
+            DeadLetterCause::Full => "maxlen",
+            DeadLetterCause::DeliveryLimit => "delivery_limit",
+        }
     }
 
-    /// Counts the message at `offset` as dropped for this cause, without a dead letter.
+    /// Records in the metrics that the message at `offset` was dropped for this cause, without becoming a dead letter.
     pub(crate) fn count_dropped(self, partition: &Partition, offset: Offset) {
         let id = partition.id();
-        let about =
+        let details =
             DropDetails { topic: Some(&id.topic), place: Some((id.index, offset.0)), detail: "" };
-        [DropReason::Rejected, DropReason::Expired, DropReason::Full, DropReason::DeliveryLimit]
-            [self as usize]
-            .count(1, about);
+        let reason = match self {
+            DeadLetterCause::Rejected => DropReason::Rejected,
+            DeadLetterCause::Expired => DropReason::Expired,
+            DeadLetterCause::Full => DropReason::Full,
+            DeadLetterCause::DeliveryLimit => DropReason::DeliveryLimit,
+        };
+        reason.record_drops(1, details);
     }
 }
 
-/// What [`add`] has done with a dead letter.
+/// What [`route_dead_letter`] has done with a dead letter.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum DeadLetterOutcome {
-    /// The dead letter has this number in the round.
+    /// The dead letter has this record index in the publish batch.
     Added(i32),
     /// The dead-letter exchange is missing, or routes it to no queue.
     Unroutable,
@@ -77,138 +93,165 @@ enum DeadLetterOutcome {
 
 /// The result of one attempt to publish dead letters.
 #[derive(Default)]
-pub(crate) struct Attempt {
+pub(crate) struct DeadLetterAttempt {
+    #[deprecated = "RN:pub:3712754:done:finished"]
     pub done: Vec<DeadLetter>,
     /// The dead letters for the next attempt, in their order.
+    #[deprecated = "RN:pub:1585443:left:to_retry"]
     pub left: Vec<DeadLetter>,
-    /// The dead letters that pass only after a change of a setting, an ACL or a policy.
+    /// The dead letters that can be stored only after a change of a setting, an ACL or a policy.
+    #[deprecated = "RN:pub:2860823:refused:rejected"]
     pub refused: Vec<DeadLetter>,
-    /// The dead letters for which no queue is bound. Only the last attempt before a deletion fills this. Others put them in `left`.
+    /// The dead letters for which no queue is bound. Only the last attempt before a deletion fills this. Others put them in `to_retry`.
     pub unroutable: Vec<DeadLetter>,
     /// The dead letters without an at-least-once guarantee whose exchange a policy has removed. Their messages become ready again.
     pub orphaned: Vec<DeadLetter>,
-    /// Some of `refused` are denied by an ACL, or are retained for an at-least-once policy that has ended.
+    /// Some of `rejected` are denied by an ACL, or are retained for an at-least-once policy that has ended.
     pub has_protected: bool,
-    /// Some dead letters have an at-least-once guarantee, but are unroutable or refused by a topic.
+    /// Some dead letters have an at-least-once guarantee, but are unroutable or rejected by a topic.
     pub has_undeliverable: bool,
     pub has_failed: bool,
+    #[deprecated = "RN:pub:3806946:is_last:is_last_attempt"]
     pub is_last: bool,
 }
 
-/// Makes one attempt to publish the dead letters of the records in `dead`, as many from the front as fit in one batch.
+/// Makes one attempt to publish `dead_letters` to the dead-letter exchange of `queue`, as many from the front as fit in one batch. Returns them sorted by what has to happen next.
 ///
-/// A dead letter normally waits for a target queue that is full. If the attempt `is_last` before the deletion of the source queue, it
-/// exceeds the target's limit instead.
-pub(crate) async fn write(
-    routing: Arc<Routing>,
+/// A dead letter normally waits for a target queue that is full. In the last attempt before the source queue is deleted, it exceeds the target's limit instead.
+pub(crate) async fn publish_dead_letters(
+    queue_manager: Arc<QueueManager>,
     queue: Arc<Queue>,
     partition: Arc<Partition>,
-    mut dead: Vec<DeadLetter>,
-    is_last: bool,
-) -> Attempt {
-    let mut round = Round::default();
+    mut dead_letters: Vec<DeadLetter>,
+    is_last_attempt: bool,
+) -> DeadLetterAttempt {
+    let mut publish_batch = PublishBatch::default();
     let mut window = Window::default();
     let mut outcomes = Vec::new();
-    round.exceeds_limits = is_last;
-    for letter in &dead {
-        if !window.offsets.contains(&letter.offset) {
-            let read = routing
-                .remote
+    publish_batch.exceeds_limits = is_last_attempt;
+    for dead_letter in &dead_letters {
+        if !window.offsets.contains(&dead_letter.offset) {
+            let fetched = queue_manager
+                .internal_client
                 .replicas
-                .read_entries(&partition, letter.offset, Isolation::Committed)
+                .read_entries(&partition, dead_letter.offset, Isolation::Committed)
                 .await;
-            let Some(read) = read.ok().filter(|read| read.offsets.contains(&letter.offset)) else {
+            let Some(fetched) =
+                fetched.ok().filter(|fetched| fetched.offsets.contains(&dead_letter.offset))
+            else {
                 break;
             };
-            window = read;
+            window = fetched;
         }
 
         // The headers of KIP-1191, for `walser dlq`.
-        let origin = [
+        let origin_headers = [
             ("__dlq.errors.topic", partition.id().topic.to_string()),
             ("__dlq.errors.partition", partition.id().index.to_string()),
-            ("__dlq.errors.offset", letter.offset.to_string()),
-            ("__dlq.errors.delivery.count", letter.deliveries.to_string()),
-            ("__dlq.errors.message", letter.cause.name().to_owned()),
+            ("__dlq.errors.offset", dead_letter.offset.to_string()),
+            ("__dlq.errors.delivery.count", dead_letter.deliveries.to_string()),
+            ("__dlq.errors.message", dead_letter.cause.name().to_owned()),
         ];
 
-        let entry = window.since(letter.offset).filter(|entry| entry.offset == letter.offset);
+        let entry =
+            window.since(dead_letter.offset).filter(|entry| entry.offset == dead_letter.offset);
         outcomes.push(entry.map_or(DeadLetterOutcome::Dropped, |entry| {
-            let place = (&*partition.id().topic, partition.id().index);
-            let id = full_id_of(&entry.record(), place, entry.offset.0, entry.timestamp.0);
-            let origin = [&origin[..], &[(FIRST_ID, id.into_owned())]].concat();
-            add(&routing, &mut round, &queue, entry, letter.cause, &letter.missing_queues, &origin)
+            let topic_partition = (&*partition.id().topic, partition.id().index);
+            let message_id =
+                full_id_of(&entry.record(), topic_partition, entry.offset.0, entry.timestamp.0);
+            let origin_headers =
+                [&origin_headers[..], &[(FIRST_ID, message_id.into_owned())]].concat();
+            route_dead_letter(
+                &queue_manager,
+                &mut publish_batch,
+                &queue,
+                entry,
+                dead_letter.cause,
+                &dead_letter.missing_queues,
+                &origin_headers,
+            )
         }));
-        if round.bytes() >= PACKED_BYTES_MAX {
+        if publish_batch.memory_bytes() >= PACKED_BYTES_MAX {
             break;
         }
     }
 
     drop(window);
-    if protect_copies(&routing, &queue, &round).await.is_err() {
-        return Attempt { left: dead, has_failed: true, is_last, ..Attempt::default() };
+    if extend_deny_acls_to_targets(&queue_manager, &queue, &publish_batch).await.is_err() {
+        return DeadLetterAttempt {
+            left: dead_letters,
+            has_failed: true,
+            is_last: is_last_attempt,
+            ..DeadLetterAttempt::default()
+        };
     }
 
-    let untried = dead.split_off(outcomes.len());
-    let kept_end =
-        routing.node().image().topology().kept_letters_end(queue.topic, partition.id().index);
-    let Report { mut missed, error, .. } = round.store(routing.clone()).await.confirm(&routing);
-    missed.sort_unstable_by_key(|copy| copy.number);
+    let untried = dead_letters.split_off(outcomes.len());
+    // Messages below this offset keep the guarantee of an at-least-once policy that has ended.
+    let retained_end =
+        queue_manager.node().image().topology().kept_letters_end(queue.topic, partition.id().index);
+    let StoreResult { missed: mut all_missed_copies, error, .. } =
+        publish_batch.store(queue_manager.clone()).await.check_for_recoveries(&queue_manager);
+    all_missed_copies.sort_unstable_by_key(|copy| copy.number);
 
     let has_exchange = queue.rules.dead_letter_exchange.is_some();
     let is_at_least_once = queue.rules.is_at_least_once();
-    let waits = |it: &DeadLetterOutcome| *it == DeadLetterOutcome::Unroutable && is_at_least_once;
-    let has_failed = missed.iter().any(|copy| copy.cause != MissCause::Refused)
+    let needs_binding =
+        |outcome: &DeadLetterOutcome| *outcome == DeadLetterOutcome::Unroutable && is_at_least_once;
+    let has_failed = all_missed_copies.iter().any(|copy| copy.cause != MissCause::Rejected)
         || outcomes.is_empty()
-        || (!is_last && outcomes.iter().any(waits));
-    let mut attempt = Attempt { has_failed, is_last, ..Attempt::default() };
-    for (mut letter, outcome) in dead.into_iter().zip(outcomes) {
-        let awaits_binding = waits(&outcome);
+        || (!is_last_attempt && outcomes.iter().any(needs_binding));
+    let mut attempt =
+        DeadLetterAttempt { has_failed, is_last: is_last_attempt, ..DeadLetterAttempt::default() };
+    for (mut dead_letter, outcome) in dead_letters.into_iter().zip(outcomes) {
+        let awaits_binding = needs_binding(&outcome);
         let is_retained = outcome == DeadLetterOutcome::Unroutable
             && !awaits_binding
-            && letter.offset.0 < kept_end;
+            && dead_letter.offset.0 < retained_end;
         if is_retained || outcome == DeadLetterOutcome::Denied {
-            letter.was_refused = true;
+            dead_letter.was_refused = true;
             attempt.has_protected = true;
-            attempt.refused.push(letter);
+            attempt.refused.push(dead_letter);
             continue;
         }
         if outcome == DeadLetterOutcome::Unroutable && !has_exchange {
-            attempt.orphaned.push(letter);
+            attempt.orphaned.push(dead_letter);
             continue;
         }
 
-        let own_misses = match outcome {
-            DeadLetterOutcome::Added(number) => misses_of(&missed, number),
+        let missed_copies = match outcome {
+            DeadLetterOutcome::Added(record_index) => {
+                missed_copies_of(&all_missed_copies, record_index)
+            }
             _ if awaits_binding => &[],
             _ => {
-                letter.cause.count_dropped(&partition, letter.offset);
+                dead_letter.cause.count_dropped(&partition, dead_letter.offset);
                 &[]
             }
         };
-        letter.missing_queues = own_misses.iter().map(|copy| copy.queue_id).collect();
-        let is_refused = !own_misses.is_empty()
-            && own_misses.iter().all(|copy| copy.cause == MissCause::Refused);
-        let is_guaranteed = is_at_least_once || letter.offset.0 < kept_end;
-        attempt.has_undeliverable |= awaits_binding || (is_refused && is_guaranteed);
+        dead_letter.missing_queues = missed_copies.iter().map(|copy| copy.queue_id).collect();
+        let is_rejected = !missed_copies.is_empty()
+            && missed_copies.iter().all(|copy| copy.cause == MissCause::Rejected);
+        let is_guaranteed = is_at_least_once || dead_letter.offset.0 < retained_end;
+        attempt.has_undeliverable |= awaits_binding || (is_rejected && is_guaranteed);
 
-        if own_misses.is_empty() && !awaits_binding {
-            attempt.done.push(letter);
-        } else if is_refused {
-            if !letter.was_refused {
-                letter.was_refused = true;
+        if missed_copies.is_empty() && !awaits_binding {
+            attempt.done.push(dead_letter);
+        } else if is_rejected {
+            if !dead_letter.was_refused {
+                dead_letter.was_refused = true;
                 tracing::warn!(
                     topic = &*partition.id().topic,
-                    offset = letter.offset.0,
-                    error = error.as_ref().map(|it| &*it.message),
+                    offset = dead_letter.offset.0,
+                    error = error.as_ref().map(|error| &*error.message),
                     "a topic refuses a dead letter; its message waits, and counts as unacknowledged"
                 );
             }
-            attempt.refused.push(letter);
-        } else if is_last && awaits_binding {
-            attempt.unroutable.push(letter);
+            attempt.refused.push(dead_letter);
+        } else if is_last_attempt && awaits_binding {
+            attempt.unroutable.push(dead_letter);
         } else {
-            attempt.left.push(letter);
+            attempt.left.push(dead_letter);
         }
     }
 
@@ -216,44 +259,60 @@ pub(crate) async fn write(
     attempt
 }
 
-/// The missing copies of one message. `missed` is sorted by number.
-fn misses_of(missed: &[MissedCopy], number: i32) -> &[MissedCopy] {
-    let start = missed.partition_point(|copy| copy.number < number);
-    let end = missed.partition_point(|copy| copy.number <= number);
+/// Returns the entries of `missed` for one message. `missed` is sorted by record index.
+fn missed_copies_of(missed: &[MissedCopy], record_index: i32) -> &[MissedCopy] {
+    let start = missed.partition_point(|copy| copy.number < record_index);
+    let end = missed.partition_point(|copy| copy.number <= record_index);
     &missed[start..end]
 }
 
-/// Extends the ACLs that deny reading `source` to the queues that get its dead letters in this round.
-async fn protect_copies(routing: &Routing, source: &Queue, round: &Round) -> gateway::Result<()> {
+/// Extends the ACLs that deny reading `source` to the queues that get its dead letters in this batch. Otherwise a denied user could read the messages there.
+async fn extend_deny_acls_to_targets(
+    queue_manager: &QueueManager,
+    source: &Queue,
+    publish_batch: &PublishBatch,
+) -> gateway::Result<()> {
     let topic = |queue: &Queue| topic_of(&queue.declared.name.host, &queue.declared.name.local);
-    for target in round.first_visits.values() {
-        routing.node().protect_copies(&topic(source), &topic(target)).await?;
+    for target in publish_batch.first_visits.values() {
+        queue_manager.node().protect_copies(&topic(source), &topic(target)).await?;
     }
     Ok(())
 }
 
-/// Dead-letters the new messages that full queues have refused. A failure is not retried, because the publisher learns of the refusal in
-/// any case.
-pub(crate) async fn of_overflow(routing: &Arc<Routing>, refused: Vec<(Arc<Queue>, Bytes)>) {
-    let timestamp = Timestamp(routing.remote.stamp_ms());
-    let mut round = Round::default();
-    let mut refused = refused.into_iter().peekable();
+/// Dead-letters the new messages that full queues with `reject-publish-dlx` have rejected. `rejected` has each encoded record with its queue. A failure is not retried, because the publisher learns of the rejection in any case.
+pub(crate) async fn dead_letter_overflow(
+    queue_manager: &Arc<QueueManager>,
+    rejected: Vec<(Arc<Queue>, Bytes)>,
+) {
+    let timestamp = Timestamp(queue_manager.internal_client.stamp_ms());
+    let mut publish_batch = PublishBatch::default();
+    let mut rejected = rejected.into_iter().peekable();
 
-    while let Some((queue, bytes)) = refused.next() {
+    while let Some((queue, bytes)) = rejected.next() {
+        // The record was never stored in the full queue, so it has no offset.
         let entry = Entry { offset: Offset::ZERO, timestamp, bytes };
-        let outcome = add(routing, &mut round, &queue, &entry, Cause::Full, &[], &[]);
+        let outcome = route_dead_letter(
+            queue_manager,
+            &mut publish_batch,
+            &queue,
+            &entry,
+            DeadLetterCause::Full,
+            &[],
+            &[],
+        );
         if !matches!(outcome, DeadLetterOutcome::Added(_)) {
-            DropReason::count_refused(1, &queue.declared.name);
+            DropReason::record_rejected_by_full_queue(1, &queue.declared.name);
         }
 
-        let is_last_of_queue = refused.peek().is_none_or(|(next, _)| next.id != queue.id);
-        if is_last_of_queue || round.bytes() >= PACKED_BYTES_MAX {
-            let full = std::mem::take(&mut round);
-            if protect_copies(routing, &queue, &full).await.is_ok() {
-                full.store(routing.clone()).await;
+        // A batch has dead letters of only one queue, because that queue's deny ACLs have to follow them.
+        let is_last_of_queue = rejected.peek().is_none_or(|(next, _)| next.id != queue.id);
+        if is_last_of_queue || publish_batch.memory_bytes() >= PACKED_BYTES_MAX {
+            let complete_batch = std::mem::take(&mut publish_batch);
+            if extend_deny_acls_to_targets(queue_manager, &queue, &complete_batch).await.is_ok() {
+                complete_batch.store(queue_manager.clone()).await;
             } else {
-                DropReason::count_refused(
-                    full.batch.record_count().unsigned_abs() as usize,
+                DropReason::record_rejected_by_full_queue(
+                    complete_batch.batch.record_count().unsigned_abs() as usize,
                     &queue.declared.name,
                 );
             }
@@ -261,147 +320,169 @@ pub(crate) async fn of_overflow(routing: &Arc<Routing>, refused: Vec<(Arc<Queue>
     }
 }
 
-/// Routes the dead letter of a record, and adds it to a round. `missing_queues` has the ids of the queues that an earlier attempt has
-/// missed, and `origin` has extra headers for the record.
-fn add(
-    routing: &Routing,
-    round: &mut Round,
+/// Builds the dead letter for a record of `queue`, routes it through the queue's dead-letter exchange, and adds it to `publish_batch`.
+///
+/// `missing_queues` has the ids of the queues that an earlier attempt has missed, and `origin_headers` has extra headers for the record.
+fn route_dead_letter(
+    queue_manager: &QueueManager,
+    publish_batch: &mut PublishBatch,
     queue: &Queue,
     entry: &Entry,
-    cause: Cause,
+    cause: DeadLetterCause,
     missing_queues: &[u64],
-    origin: &[(&str, String)],
+    origin_headers: &[(&str, String)],
 ) -> DeadLetterOutcome {
-    let image = routing.node().image();
-    let name = &queue.declared.name;
-    let now = Timestamp(routing.remote.stamp_ms());
+    let image = queue_manager.node().image();
+    let queue_name = &queue.declared.name;
+    let now = Timestamp(queue_manager.internal_client.stamp_ms());
     let Some(exchange) = queue
         .rules
         .dead_letter_exchange
         .as_ref()
-        .and_then(|it| image.topology().exchange(&name.host, it))
+        .and_then(|exchange_name| image.topology().exchange(&queue_name.host, exchange_name))
     else {
         return DeadLetterOutcome::Unroutable;
     };
 
-    let old = Message::of(&entry.record(), entry.timestamp, &name.local);
-    let own_deaths = deaths_after(&old, queue, cause);
-    let headers = headers_after(&old, queue, cause, now);
-    let key = queue.rules.dead_letter_key.as_deref().unwrap_or(old.key);
+    let original = Message::from_record(&entry.record(), entry.timestamp, &queue_name.local);
+    let broker_death_count = next_broker_death_count(&original, queue, cause);
+    let headers = dead_letter_headers(&original, queue, cause, now);
+    let key = queue.rules.dead_letter_key.as_deref().unwrap_or(original.key);
     let properties =
-        Properties { headers: Some(headers.table()), expiration: None, ..old.parsed() };
-    // The blind keys are those of the `BCC` header. A dead-letter key of the queue replaces them too.
-    let blind_keys = if queue.rules.dead_letter_key.is_none() { old.blind_keys } else { None };
-    let unsealed = blind_keys.map(|it| super::blind_keys::unseal(image.topology(), it));
-    let blind = unsealed.as_ref().and_then(|it| Properties::parse(it).ok()).unwrap_or_default();
+        Properties { headers: Some(headers.table()), expiration: None, ..original.parsed() };
+    // The `BCC` routing keys are stored encrypted. A dead-letter routing key of the queue replaces them too.
+    let encrypted_bcc =
+        if queue.rules.dead_letter_key.is_none() { original.blind_keys } else { None };
+    let decrypted_bcc = encrypted_bcc
+        .map(|encrypted| super::bcc_encryption::decrypt_bcc_keys(image.topology(), encrypted));
+    let bcc_properties = decrypted_bcc
+        .as_ref()
+        .and_then(|encoded| Properties::parse(encoded).ok())
+        .unwrap_or_default();
 
     // A Kafka producer can put any routing keys into a record. If they are invalid, only the main key is used.
-    let keys = Some([&keys_of(key, &properties)[..], &keys_of(key, &blind)[1..]].concat())
-        .filter(|it| check_keys(it).is_ok())
-        .unwrap_or_else(|| vec![key]);
-    let mut targets = route(image.topology(), exchange, &keys, &properties, old.jms);
+    let keys = Some(
+        [&routing_keys(key, &properties)[..], &routing_keys(key, &bcc_properties)[1..]].concat(),
+    )
+    .filter(|keys| validate_routing_keys(keys).is_ok())
+    .unwrap_or_else(|| vec![key]);
+    let mut targets = route_message(image.topology(), exchange, &keys, &properties, original.jms);
     if targets.is_empty() {
         return DeadLetterOutcome::Unroutable;
     }
 
-    let route_check = RouteCheck {
-        routing,
+    let route_check = RouteAclCheck {
+        routing: queue_manager,
         topology: image.topology(),
         exchange,
         keys: &keys,
         properties: &properties,
-        jms: old.jms,
+        jms: original.jms,
     };
 
     if let Err(denial) = route_check.check_dead_letter(queue) {
         broker::refusals::note(
             "amqp",
-            &format_args!("a dead letter of queue {name} waits, because of the ACL '{denial}'"),
+            &format_args!(
+                "a dead letter of queue {queue_name} waits, because of the ACL '{denial}'"
+            ),
         );
         return DeadLetterOutcome::Denied;
     }
 
-    let history = DeathHistory { headers: headers.table(), added_by_broker: own_deaths };
+    let history = DeathHistory { headers: headers.table(), added_by_broker: broker_death_count };
     targets.retain(|target| !history.forms_cycle_with(&target.declared.name.local));
     // A retry goes only to the queues that were missed. If those are gone, it goes to all that are bound now, and some may get a
     // duplicate.
-    if targets.iter().any(|it| missing_queues.contains(&it.id)) {
-        targets.retain(|it| missing_queues.contains(&it.id));
+    if targets.iter().any(|target| missing_queues.contains(&target.id)) {
+        targets.retain(|target| missing_queues.contains(&target.id));
     }
     if targets.is_empty() {
         return DeadLetterOutcome::Dropped;
     }
 
-    let letter = Message {
+    let dead_letter = Message {
         exchange: &exchange.name.local,
         key,
         properties: properties.encode().into(),
-        deaths: own_deaths,
-        blind_keys,
-        ..old.clone()
+        deaths: broker_death_count,
+        blind_keys: encrypted_bcc,
+        ..original.clone()
     };
 
-    let sources = dead_letter_sources(&topic_of(&name.host, &name.local), entry.record().headers);
-    let origin = &[origin, &[(DEAD_LETTER_SOURCES, sources)]].concat();
+    let sources =
+        dead_letter_sources(&topic_of(&queue_name.host, &queue_name.local), entry.record().headers);
+    let origin_headers = &[origin_headers, &[(DEAD_LETTER_SOURCES, sources)]].concat();
 
-    // A dead letter is one record of the round. So it is delayed only if the delay applies to all its queues.
+    // A dead letter is one record of the batch. So it is delayed only if the delay applies to all its queues.
     let mut undelayed = targets.clone();
-    let number =
-        match Delay::split(image.topology(), exchange, &keys, &letter, &properties, &mut undelayed)
-        {
-            Some(delay) if undelayed.is_empty() => delay.add(round, &letter, now, origin),
-            _ => round.add(&letter, now, &properties, origin),
-        };
+    let record_index = match Delay::split_off_delayed(
+        image.topology(),
+        exchange,
+        &keys,
+        &dead_letter,
+        &properties,
+        &mut undelayed,
+    ) {
+        Some(delay) if undelayed.is_empty() => {
+            delay.add_to_batch(publish_batch, &dead_letter, now, origin_headers)
+        }
+        _ => publish_batch.push_message(&dead_letter, now, &properties, origin_headers),
+    };
 
-    round.send_to(number, &image, &targets, key);
-    let first_visits =
-        targets.iter().filter(|target| !is_return(&image, history.added_by_broker(), target));
-    round.first_visits.extend(first_visits.map(|&target| (target.id, target.clone())));
+    publish_batch.add_target_queues(record_index, &image, &targets, key);
+    let new_targets = targets
+        .iter()
+        .filter(|target| !returns_to_earlier_queue(&image, history.broker_entries(), target));
+    publish_batch.first_visits.extend(new_targets.map(|&target| (target.id, target.clone())));
     let is_first_attempt = missing_queues.is_empty();
     crate::metrics::DEAD_LETTERS
         .fetch_add(is_first_attempt.into(), std::sync::atomic::Ordering::Relaxed);
-    DeadLetterOutcome::Added(number)
+    DeadLetterOutcome::Added(record_index)
 }
 
-/// Whether a dead letter returns to a queue that it has been in before, and so reveals nothing new to that queue's readers.
+/// Whether a dead letter returns to a queue that it has been in before, and so reveals nothing new to that queue's consumers. `deaths` are the entries of its `x-death` header, the newest first.
 ///
-/// That does not hold if `target` was declared anew, and has lost the read denials of the queues that the message had passed earlier.
-fn is_return<'a>(
+/// The result is false if `target` was declared anew, and has lost the deny ACLs that it had inherited from the message's earlier queues.
+fn returns_to_earlier_queue<'a>(
     image: &broker::Image,
     deaths: impl Iterator<Item = Table<'a>>,
     target: &Queue,
 ) -> bool {
     let name = &target.declared.name;
-    let mut queues = deaths.filter_map(|death| death.get("queue")?.as_text());
-    if !queues.any(|queue| *queue == *name.local) {
+    let mut visited_queues = deaths.filter_map(|death| death.get("queue")?.as_text());
+    if !visited_queues.any(|queue| *queue == *name.local) {
         return false;
     }
 
-    let sources = image.policy().acls().copies().sources_of(&topic_of(&name.host, &name.local));
-    queues
-        .all(|earlier| *earlier == *name.local || sources.contains(&*topic_of(&name.host, earlier)))
+    let inherited_acl_sources =
+        image.policy().acls().copies().sources_of(&topic_of(&name.host, &name.local));
+    visited_queues.all(|earlier_queue| {
+        *earlier_queue == *name.local
+            || inherited_acl_sources.contains(&*topic_of(&name.host, earlier_queue))
+    })
 }
 
 /// The entries of `x-death`, the newest first.
-fn deaths(headers: Table<'_>) -> impl Iterator<Item = Table<'_>> {
+fn x_death_entries(headers: Table<'_>) -> impl Iterator<Item = Table<'_>> {
     headers
         .get("x-death")
         .into_iter()
         .flat_map(Value::items)
-        .filter_map(|it| if let Value::Table(it) = it { Some(it) } else { None })
+        .filter_map(|item| if let Value::Table(entry) = item { Some(entry) } else { None })
 }
 
 /// Whether an entry of `x-death` is for this queue and this cause.
-fn is_death_in(death: &Table<'_>, queue: &Queue, cause: Cause) -> bool {
+fn matches_death(death: &Table<'_>, queue: &Queue, cause: DeadLetterCause) -> bool {
     death.get("queue") == Some(Value::text(&queue.declared.name.local))
         && death.get("reason") == Some(Value::text(cause.name()))
 }
 
-/// The value of [`Message::deaths`] once `queue` has dead-lettered the message. A repeated death adds no entry.
-fn deaths_after(message: &Message<'_>, queue: &Queue, cause: Cause) -> usize {
+/// Returns how many entries of `x-death` the broker has added, once `queue` has dead-lettered the message. A repeated death adds no entry.
+fn next_broker_death_count(message: &Message<'_>, queue: &Queue, cause: DeadLetterCause) -> usize {
     let headers = message.parsed().headers.unwrap_or_default();
     let history = DeathHistory { headers, added_by_broker: message.deaths };
-    let is_repeated = history.added_by_broker().any(|death| is_death_in(&death, queue, cause));
+    let is_repeated = history.broker_entries().any(|death| matches_death(&death, queue, cause));
     if is_repeated { message.deaths } else { message.deaths.saturating_add(1) }
 }
 
@@ -414,59 +495,60 @@ struct DeathHistory<'a> {
 }
 
 impl<'a> DeathHistory<'a> {
-    fn added_by_broker(self) -> impl Iterator<Item = Table<'a>> {
-        deaths(self.headers).take(self.added_by_broker)
+    fn broker_entries(self) -> impl Iterator<Item = Table<'a>> {
+        x_death_entries(self.headers).take(self.added_by_broker)
     }
 
     /// Whether dead-lettering to `queue` would loop without a client ever rejecting the message.
     fn forms_cycle_with(self, queue: &str) -> bool {
-        let rejected = Some(Value::text(Cause::Rejected.name()));
-        self.added_by_broker()
+        let rejected = Some(Value::text(DeadLetterCause::Rejected.name()));
+        self.broker_entries()
             .take_while(|death| death.get("reason") != rejected)
             .any(|death| death.get("queue") == Some(Value::text(queue)))
     }
 }
 
-/// The headers of a message's dead letter, with RabbitMQ's `x-death`, `x-first-death-*` and `x-last-death-*`.
-fn headers_after(
+/// Builds the headers of a message's dead letter, with RabbitMQ's `x-death`, `x-first-death-*` and `x-last-death-*`. A repeated death in the same queue for the same cause raises the count of its `x-death` entry, and moves that entry to the front.
+fn dead_letter_headers(
     message: &Message<'_>,
     queue: &Queue,
-    cause: Cause,
+    cause: DeadLetterCause,
     now: Timestamp,
 ) -> TableBuilder {
     let properties = message.parsed();
-    let old = properties.headers.unwrap_or_default();
-    let name = Value::text(&queue.declared.name.local);
+    let old_headers = properties.headers.unwrap_or_default();
+    let queue_name = Value::text(&queue.declared.name.local);
     let reason = Value::text(cause.name());
-    let is_same = |it: &Table<'_>| is_death_in(it, queue, cause);
+    let is_same_death = |entry: &Table<'_>| matches_death(entry, queue, cause);
 
     let mut death = TableBuilder::default();
-    let mut keys = TableBuilder::default();
-    let mut all = TableBuilder::default();
-    if let Some(earlier) = deaths(old).find(is_same) {
-        let count = earlier.get("count").and_then(Value::as_integer).unwrap_or(0).saturating_add(1);
-        death = earlier
+    let mut key_list = TableBuilder::default();
+    let mut x_death = TableBuilder::default();
+    if let Some(earlier_death) = x_death_entries(old_headers).find(is_same_death) {
+        let count =
+            earlier_death.get("count").and_then(Value::as_integer).unwrap_or(0).saturating_add(1);
+        death = earlier_death
             .filter(|(field, _)| *field != b"count")
             .chain([(&b"count"[..], Value::long(count))])
             .collect();
     } else {
-        for key in keys_of(message.key, &properties) {
-            keys.push(Value::text(key));
+        for key in routing_keys(message.key, &properties) {
+            key_list.push(Value::text(key));
         }
         death
             .put("count", Value::long(1))
             .put("reason", reason)
-            .put("queue", name)
+            .put("queue", queue_name)
             .put("time", Value::Time((now.0 / 1_000).unsigned_abs()));
-        death.put("exchange", Value::text(message.exchange)).put("routing-keys", keys.array());
+        death.put("exchange", Value::text(message.exchange)).put("routing-keys", key_list.array());
         if let Some(expiration) = properties.expiration {
             death.put("original-expiration", Value::Text(expiration));
         }
     }
 
-    all.push(Value::Table(death.table()));
-    for other in deaths(old).filter(|it| !is_same(it)) {
-        all.push(Value::Table(other));
+    x_death.push(Value::Table(death.table()));
+    for other_death in x_death_entries(old_headers).filter(|entry| !is_same_death(entry)) {
+        x_death.push(Value::Table(other_death));
     }
 
     let is_replaced = |header: &[u8]| {
@@ -476,14 +558,15 @@ fn headers_after(
             || (header == b"CC" && queue.rules.dead_letter_key.is_some())
     };
 
-    let mut headers: TableBuilder = old.filter(|(header, _)| !is_replaced(header)).collect();
-    headers.put("x-death", all.array());
+    let mut headers: TableBuilder =
+        old_headers.filter(|(header, _)| !is_replaced(header)).collect();
+    headers.put("x-death", x_death.array());
     for (field, value) in
-        [("exchange", Value::text(message.exchange)), ("queue", name), ("reason", reason)]
+        [("exchange", Value::text(message.exchange)), ("queue", queue_name), ("reason", reason)]
     {
-        let first = format!("x-first-death-{field}");
-        if old.get(&first).is_none() {
-            headers.put(first, value);
+        let first_death_header = format!("x-first-death-{field}");
+        if old_headers.get(&first_death_header).is_none() {
+            headers.put(first_death_header, value);
         }
         headers.put(format!("x-last-death-{field}"), value);
     }

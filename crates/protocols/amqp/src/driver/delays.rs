@@ -8,10 +8,10 @@ use broker::topology::{Binding, Exchange, Hop, Kind, Queue, Topology};
 use fields::{Properties, TableBuilder, Value};
 use records::Timestamp;
 
-use super::round::{Round, route_over};
+use super::publish_batch::{PublishBatch, route_with_filter};
 use crate::message::Message;
 
-const HEADER: &str = "x-delay";
+const DELAY_HEADER: &str = "x-delay";
 
 /// The delay of a message, with the queues that it applies to.
 pub(crate) struct Delay<'a> {
@@ -20,9 +20,10 @@ pub(crate) struct Delay<'a> {
 }
 
 impl<'a> Delay<'a> {
-    /// Moves the queues that a message reaches only through a delaying exchange out of `queues`, and returns them with the delay. Returns
-    /// `None` if there are none. As in RabbitMQ's plugin, a delay that does not fit in 32 bits is ignored.
-    pub(crate) fn split(
+    /// Reads the `x-delay` header of a message. Moves the queues that the message reaches only through an `x-delayed-message` exchange out of `queues`, and returns them with the delay. Returns `None` if there are none.
+    ///
+    /// As in RabbitMQ's plugin, a delay that does not fit in 32 bits is ignored.
+    pub(crate) fn split_off_delayed(
         topology: &'a Topology,
         exchange: &'a Exchange,
         keys: &[&str],
@@ -30,53 +31,56 @@ impl<'a> Delay<'a> {
         properties: &Properties<'_>,
         queues: &mut Vec<&'a Arc<Queue>>,
     ) -> Option<Delay<'a>> {
-        let value = properties.header(HEADER)?;
+        let value = properties.header(DELAY_HEADER)?;
         let ms = value.as_integer().or_else(|| value.as_text()?.parse().ok());
-        let ms = ms.filter(|it| (1..=u32::MAX.into()).contains(it))?;
-        let is_prompt = |Binding { source, .. }: &Binding| {
+        let ms = ms.filter(|ms| (1..=u32::MAX.into()).contains(ms))?;
+        let has_no_delay = |Binding { source, .. }: &Binding| {
             topology
                 .exchange(&source.host, &source.local)
-                .is_some_and(|it| it.kind != Kind::Delayed)
+                .is_some_and(|exchange| exchange.kind != Kind::Delayed)
         };
-        let prompt = match exchange.kind {
+        let undelayed_queues = match exchange.kind {
             Kind::Delayed => Vec::new(),
-            _ => route_over(topology, exchange, keys, properties, message.jms, &|hop| match hop {
-                Hop::Binding(binding) => is_prompt(binding),
-                Hop::Named(_) | Hop::Alternate(_) => true,
+            _ => route_with_filter(topology, exchange, keys, properties, message.jms, &|hop| {
+                match hop {
+                    Hop::Binding(binding) => has_no_delay(binding),
+                    Hop::Named(_) | Hop::Alternate(_) => true,
+                }
             }),
         };
 
         let is_delayed = |queue: &mut &Arc<Queue>| {
-            prompt.binary_search_by_key(&queue.topic, |it| it.topic).is_err()
+            undelayed_queues.binary_search_by_key(&queue.topic, |queue| queue.topic).is_err()
         };
         Some(Delay { ms, queues: queues.extract_if(.., is_delayed).collect() })
-            .filter(|it| !it.queues.is_empty())
+            .filter(|delay| !delay.queues.is_empty())
     }
 
-    /// Adds the delayed form of a message to a round, and returns its number there. Its `x-delay` is negated, so that nothing delays it
-    /// again.
-    pub(crate) fn add(
+    /// Adds the delayed form of a message to a publish batch, and returns its record index there. Its `x-delay` header is negated, so that nothing delays it again.
+    pub(crate) fn add_to_batch(
         &self,
-        round: &mut Round,
+        publish_batch: &mut PublishBatch,
         message: &Message<'_>,
         now: Timestamp,
-        more: &[(&str, String)],
+        extra_headers: &[(&str, String)],
     ) -> i32 {
-        // Spring reads the header as an integer of 32 bits.
-        let spent =
+        // Spring reads the header as a 32-bit integer, whose field type is `I`. `l` has 64 bits.
+        let negated_delay =
             Value::Integer(-self.ms, if i32::try_from(self.ms).is_ok() { b'I' } else { b'l' });
-        let old = message.parsed();
-        let headers = old.headers.into_iter().flatten();
+        let old_properties = message.parsed();
+        let headers = old_properties.headers.into_iter().flatten();
         let headers: TableBuilder = headers
-            .map(|(name, value)| (name, if name == HEADER.as_bytes() { spent } else { value }))
+            .map(|(name, value)| {
+                (name, if name == DELAY_HEADER.as_bytes() { negated_delay } else { value })
+            })
             .collect();
-        let properties = Properties { headers: Some(headers.table()), ..old };
+        let properties = Properties { headers: Some(headers.table()), ..old_properties };
         let due_ms = Some(now.plus_ms(self.ms).0);
-        round.add(
+        publish_batch.push_message(
             &Message { properties: properties.encode().into(), due_ms, ..message.clone() },
             now,
             &properties,
-            more,
+            extra_headers,
         )
     }
 }

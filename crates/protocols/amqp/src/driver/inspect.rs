@@ -26,180 +26,234 @@ use records::delivery::QueueId;
 
 use crate::agent::AmqpAgent;
 use crate::driver::capacity;
-use crate::driver::round::{check_keys, route};
-use crate::driver::routing::Routing;
+use crate::driver::publish_batch::{route_message, validate_routing_keys};
+use crate::driver::queue_manager::QueueManager;
 use crate::driver::rpc::{ConsumerView, Depth, QueueReply, QueueRequest};
-use crate::driver::slots::Slot;
+use crate::driver::slots::DispatcherSlot;
 use crate::message::{DispatchInfo, Jms};
 use crate::naming::{exchange_resource, topic_of};
 
 /// How long a view waits for the dispatchers.
-const COUNT_WAIT: Duration = Duration::from_secs(3);
-const COUNTS_AT_ONCE: usize = 256;
+const QUEUE_STATS_TIMEOUT: Duration = Duration::from_secs(3);
+const CONCURRENT_COUNTS_MAX: usize = 256;
 /// The most dead-letter target queues that are reported for a queue, and the most bindings that the explanation of a route lists.
-const LETTER_QUEUES_MAX: usize = 8;
-const BINDINGS_MAX: usize = 200;
+const DEAD_LETTER_QUEUES_MAX: usize = 8;
+const EXPLAINED_BINDINGS_MAX: usize = 200;
 
-pub(crate) struct QueueInspector(pub Arc<Routing>);
+/// Shows queues and exchanges to the diagnostic commands.
+pub(crate) struct QueueInspector {
+    pub(crate) queue_manager: Arc<QueueManager>,
+}
 
 impl Inspect for QueueInspector {
+    /// Reports the backlog of each queue partition that this node leads.
     fn readers<'a>(&'a self, _: &'a Inspector, _: bool) -> BoxFuture<'a, Vec<Reader>> {
         Box::pin(async move {
-            let node = self.0.node();
-            let until = self.0.now() + COUNT_WAIT;
+            let node = self.queue_manager.node();
+            let deadline = self.queue_manager.now() + QUEUE_STATS_TIMEOUT;
             let image = node.image();
-            let mut counting = Vec::new();
+            let mut pending_counts = Vec::new();
 
             // The first live node reports the partitions that have no leader.
-            let first = image.brokers().find(|it| !it.fenced).map(|it| it.id);
+            let first_live_node =
+                image.brokers().find(|broker| !broker.fenced).map(|broker| broker.id);
             // A stream queue has no backlog, because its consumers remove no message.
-            let queues = image.topology().queues().filter(|it| !it.rules.is_stream());
-            for (queue, topic) in queues.filter_map(|it| Some((it, image.topic_by_id(it.topic)?))) {
-                let own = (0..)
+            let queues = image.topology().queues().filter(|queue| !queue.rules.is_stream());
+            for (queue, topic) in
+                queues.filter_map(|queue| Some((queue, image.topic_by_id(queue.topic)?)))
+            {
+                let local_partitions = (0..)
                     .zip(&topic.partitions)
-                    .filter(|it| it.1.leader.or(first) == Some(node.id));
-                counting.extend(own.map(|(number, it)| {
-                    self.count(&image, queue, topic, number, it.leader.map(|_| until))
+                    .filter(|(_, partition)| partition.leader.or(first_live_node) == Some(node.id));
+                pending_counts.extend(local_partitions.map(|(partition_index, partition)| {
+                    self.partition_backlog(
+                        &image,
+                        queue,
+                        topic,
+                        partition_index,
+                        partition.leader.map(|_| deadline),
+                    )
                 }));
             }
-            stream::iter(counting).buffer_unordered(COUNTS_AT_ONCE).collect().await
+            stream::iter(pending_counts).buffer_unordered(CONCURRENT_COUNTS_MAX).collect().await
         })
     }
 
+    /// Reports whether the queue on a message's topic has delivered that message.
     fn standings<'a>(
         &'a self,
-        here: &'a Inspector,
-        spot: &'a MessageLocation,
+        inspector: &'a Inspector,
+        location: &'a MessageLocation,
     ) -> BoxFuture<'a, Vec<DeliveryStatus>> {
-        Box::pin(async move { Vec::from_iter(self.standing(here, spot).await) })
+        Box::pin(async move { Vec::from_iter(self.delivery_status(inspector, location).await) })
     }
 
-    fn pending<'a>(&'a self, here: &'a Inspector, name: &'a str) -> BoxFuture<'a, Vec<Pending>> {
-        let image = self.0.node().image();
-        let mut all = Vec::new();
-        let named = image.topology().queues().filter(|it| {
-            name.ends_with(&*it.declared.name.local) && shown(&it.declared.name) == name
+    /// Lists where the undelivered messages of the queue `name` are: one entry for each priority level of each partition that this node leads.
+    fn pending<'a>(
+        &'a self,
+        inspector: &'a Inspector,
+        name: &'a str,
+    ) -> BoxFuture<'a, Vec<Pending>> {
+        let image = self.queue_manager.node().image();
+        let mut entries = Vec::new();
+        let matching_queues = image.topology().queues().filter(|queue| {
+            name.ends_with(&*queue.declared.name.local)
+                && display_name(&queue.declared.name) == name
         });
 
-        for (queue, topic) in named.filter_map(|it| Some((it, image.topic_by_id(it.topic)?))) {
-            let partitions = self.0.partitions_of(queue).map(|it| PartitionId::of(topic, it));
-            for partition in partitions.filter(|it| here.led(*it).is_some()) {
-                all.extend(progress_names(queue).enumerate().map(|(level, progress)| Pending {
-                    reader: Reader::new("queue", name, Some(&topic.name), Need::Topic),
-                    partition,
-                    progress: Progress::Queue(progress.to_string()),
-                    selector: vec![level.to_string()],
-                }));
+        for (queue, topic) in
+            matching_queues.filter_map(|queue| Some((queue, image.topic_by_id(queue.topic)?)))
+        {
+            let partitions = self
+                .queue_manager
+                .partition_indexes(queue)
+                .map(|index| PartitionId::of(topic, index));
+            for partition in partitions.filter(|partition| inspector.led(*partition).is_some()) {
+                entries.extend(progress_names(queue).enumerate().map(
+                    |(priority_level, progress_name)| Pending {
+                        reader: Reader::new("queue", name, Some(&topic.name), Need::Topic),
+                        partition,
+                        progress: Progress::Queue(progress_name.to_string()),
+                        selector: vec![priority_level.to_string()],
+                    },
+                ));
             }
         }
-        Box::pin(async { all })
+        Box::pin(async { entries })
     }
 
-    /// A test for the records of the priority level that `pending` names. `None` if its reader is no known queue, or it names no level.
+    /// Returns a filter for the records of the priority level that `pending` names. `None` if `pending` is not about a known queue, or names no level.
     fn selects<'a>(&self, pending: &'a Pending) -> Option<Selector<'a>> {
         if pending.reader.backlog.kind != "queue" {
             return None;
         }
 
-        let level: u8 = pending.selector.first()?.parse().ok()?;
-        let queue =
-            self.0.node().image().topology().queue_of(pending.partition.topic_id())?.clone();
+        let priority_level: u8 = pending.selector.first()?.parse().ok()?;
+        let queue = self
+            .queue_manager
+            .node()
+            .image()
+            .topology()
+            .queue_of(pending.partition.topic_id())?
+            .clone();
         Some(Box::new(move |record| {
-            queue.rules.level_of(DispatchInfo::of(record).priority) == level
+            queue.rules.level_of(DispatchInfo::from_record(record).priority) == priority_level
         }))
     }
 
     fn authorize(&self, gateway: &Gateway, query: &PermissionQuery) -> Option<Verdict> {
-        crate::permissions::test(gateway, query)
+        crate::permissions::explain_permission(gateway, query)
     }
 
-    fn route(&self, agent: &Agent, question: &Question) -> Option<Result<RoutePlan>> {
-        matches!(&*question.protocol, "amqp" | "stomp").then(|| explain(agent, question))
+    fn route(&self, agent: &Agent, query: &Question) -> Option<Result<RoutePlan>> {
+        matches!(&*query.protocol, "amqp" | "stomp").then(|| explain_route(agent, query))
     }
 }
 
 impl QueueInspector {
-    /// Asks the dispatcher of a partition for its counts. `None` without an answer by `until`.
-    async fn ask(
+    /// Sends a counting request to the dispatcher of a queue's partition. `None` if that fails, or there is no response by `deadline`.
+    async fn request_depth(
         &self,
         queue: &Queue,
-        number: i32,
-        ask: QueueRequest,
-        until: Duration,
+        partition_index: i32,
+        request: QueueRequest,
+        deadline: Duration,
     ) -> Option<Depth> {
-        let left = until.checked_sub(self.0.now())?;
-        match timeout(left, Box::pin(self.0.ask(queue, number, ask))).await? {
+        let time_left = deadline.checked_sub(self.queue_manager.now())?;
+        match timeout(
+            time_left,
+            Box::pin(self.queue_manager.call_dispatcher(queue, partition_index, request)),
+        )
+        .await?
+        {
             Ok(QueueReply::Counted(depth)) => Some(depth),
             _ => None,
         }
     }
 
-    /// Reports the backlog of one partition of a queue. The counts are missing without an answer by `until`, or if that is `None`.
-    async fn count(
+    /// Reports the backlog of one partition of a queue. The counts are missing if its dispatcher does not respond by `deadline`, or if that is `None` because the partition has no leader.
+    async fn partition_backlog(
         &self,
         image: &Image,
         queue: &Queue,
         topic: &TopicImage,
-        number: i32,
-        until: Option<Duration>,
+        partition_index: i32,
+        deadline: Option<Duration>,
     ) -> Reader {
-        let mut reader =
-            Reader::new("queue", &shown(&queue.declared.name), Some(&topic.name), Need::Topic);
-        reader.letter_topics = letter_topics(image.topology(), queue);
+        let mut report = Reader::new(
+            "queue",
+            &display_name(&queue.declared.name),
+            Some(&topic.name),
+            Need::Topic,
+        );
+        report.letter_topics = dead_letter_topics(image.topology(), queue);
         let depth = self
-            .ask(queue, number, QueueRequest::Count { is_use: false }, until.unwrap_or_default())
+            .request_depth(
+                queue,
+                partition_index,
+                QueueRequest::Count { is_client_use: false },
+                deadline.unwrap_or_default(),
+            )
             .await;
-        reader.backlog.waiting = depth.as_ref().map(|it| it.ready);
-        reader.backlog.in_flight = depth.as_ref().map(|it| it.unacknowledged);
+        report.backlog.waiting = depth.as_ref().map(|depth| depth.ready);
+        report.backlog.in_flight = depth.as_ref().map(|depth| depth.unacknowledged);
 
-        // Each consumer is a member at every partition, so only the first partition counts the consumers.
-        reader.backlog.consumers =
-            if number == 0 { depth.as_ref().map(|it| it.consumers.len()) } else { None };
-        if depth.is_some_and(|it| it.ready + it.unacknowledged > 0) {
-            reader.heads.push((PartitionId::of(topic, number), self.start(queue, number).0));
+        // Each consumer is attached to every partition, so only the first partition counts the consumers.
+        report.backlog.consumers = if partition_index == 0 {
+            depth.as_ref().map(|depth| depth.consumers.len())
+        } else {
+            None
+        };
+        if depth.is_some_and(|depth| depth.ready + depth.unacknowledged > 0) {
+            report.heads.push((
+                PartitionId::of(topic, partition_index),
+                self.first_unfinished_offset(queue, partition_index).0,
+            ));
         }
-        reader
+        report
     }
 
-    /// The first offset of a partition that the queue has not finished with.
-    fn start(&self, queue: &Queue, partition: i32) -> Offset {
-        if let Some(Slot::Idle(summary)) =
-            self.0.dispatchers.lock().get(&(queue.topic, queue.id, partition))
+    /// Returns the first offset of a partition that the queue has not finished with. It comes from the summary of an idle dispatcher, or else from the progress of each priority level.
+    fn first_unfinished_offset(&self, queue: &Queue, partition: i32) -> Offset {
+        if let Some(DispatcherSlot::Idle(summary)) =
+            self.queue_manager.dispatchers.lock().get(&(queue.topic, queue.id, partition))
         {
             return summary.start;
         }
         let id = QueueId { topic: queue.topic.0.into_bytes(), partition };
-        let queues = &self.0.remote.drivers.queues;
-        let levels = progress_names(queue)
-            .filter_map(|name| queues.open_excerpt(&name, id, Offset::ZERO, 1));
-        levels.map(|it| it.start()).min().unwrap_or_default()
+        let progress_store = &self.queue_manager.internal_client.drivers.queues;
+        let priority_levels = progress_names(queue)
+            .filter_map(|name| progress_store.open_excerpt(&name, id, Offset::ZERO, 1));
+        priority_levels.map(|progress| progress.start()).min().unwrap_or_default()
     }
 
-    /// Finds the state of one message in the queue of its topic, and the consumer that holds it. `None` if the topic has no queue, or this
-    /// node does not lead the partition.
-    async fn standing(
+    /// Finds the delivery status of one message in the queue of its topic, and the consumer that holds it. A `location` without an offset stands for a message that would be published now. `None` if the topic has no queue, or this node does not lead the partition.
+    async fn delivery_status(
         &self,
-        here: &Inspector,
+        inspector: &Inspector,
         location: &MessageLocation,
     ) -> Option<DeliveryStatus> {
-        let image = self.0.node().image();
-        let number = location.partition.number;
-        let until = self.0.now() + COUNT_WAIT;
+        let image = self.queue_manager.node().image();
+        let partition_index = location.partition.number;
+        let deadline = self.queue_manager.now() + QUEUE_STATS_TIMEOUT;
         let topic = image.topic_by_id(location.partition.topic_id())?;
         let queue = image.topology().queue_of(topic.id)?;
-        let partition = here.led(location.partition)?;
-        let reader = self.count(&image, queue, topic, number, Some(until)).await;
+        let partition = inspector.led(location.partition)?;
+        let report =
+            self.partition_backlog(&image, queue, topic, partition_index, Some(deadline)).await;
 
-        let mut level = 0;
+        let mut priority_level = 0;
         if location.offset.is_none()
             && capacity::rejects_at_limit(queue)
-            && let Some(Ok(depth)) =
-                timeout(COUNT_WAIT, self.0.depth(queue, QueueRequest::Count { is_use: false }))
-                    .await
+            && let Some(Ok(depth)) = timeout(
+                QUEUE_STATS_TIMEOUT,
+                self.queue_manager.sum_depth(queue, QueueRequest::Count { is_client_use: false }),
+            )
+            .await
             && capacity::is_full(queue, &depth)
         {
             return Some(DeliveryStatus::new(
-                reader,
+                report,
                 State::Skipped,
                 "it is full, and refuses messages",
             ));
@@ -209,104 +263,121 @@ impl QueueInspector {
         let has_priorities = queue.rules.level_of(u8::MAX) > 0;
         if has_priorities && let Some(offset) = location.offset.map(Offset) {
             let window = self
-                .0
-                .remote
+                .queue_manager
+                .internal_client
                 .replicas
                 .read_entries(&partition, offset, Isolation::Committed)
                 .await
                 .ok()?;
-            level =
-                queue.rules.level_of(DispatchInfo::of(&window.since(offset)?.record()).priority);
+            priority_level = queue
+                .rules
+                .level_of(DispatchInfo::from_record(&window.since(offset)?.record()).priority);
         }
 
-        let mut standing =
-            here.in_queue(reader, &progress_names(queue).nth(level.into())?, location).await;
-        if let Some(holder) = standing.holder.take() {
-            let Ok(member) = holder.parse() else {
+        let mut status = inspector
+            .in_queue(report, &progress_names(queue).nth(priority_level.into())?, location)
+            .await;
+        if let Some(holder) = status.holder.take() {
+            // A consumer holds records under its numeric id. Any other holder is the dispatcher's own, for dead letters.
+            let Ok(consumer_id) = holder.parse() else {
                 return Some(DeliveryStatus::new(
-                    standing.reader,
+                    status.reader,
                     State::Waiting,
                     "to become a dead letter",
                 ));
             };
-            let who = self
-                .ask(queue, number, QueueRequest::Describe(member), until)
+            let identity = self
+                .request_depth(
+                    queue,
+                    partition_index,
+                    QueueRequest::DescribeConsumer(consumer_id),
+                    deadline,
+                )
                 .await
-                .and_then(|mut it| it.consumers.pop());
-            standing.holder = who.map(|ConsumerView { tag, user, address, .. }| {
+                .and_then(|mut depth| depth.consumers.pop());
+            status.holder = identity.map(|ConsumerView { tag, user, address, .. }| {
                 format!("{tag} ({user} at {address})")
             });
         }
-        Some(standing)
+        Some(status)
     }
 }
 
 /// A queue's name for operators: with its virtual host in front, unless that is the default one.
-fn shown(Name { host, local }: &Name) -> String {
-    if **host == *DEFAULT_HOST { local.to_string() } else { format!("{host}/{local}") }
+fn display_name(Name { host: vhost, local }: &Name) -> String {
+    if **vhost == *DEFAULT_HOST { local.to_string() } else { format!("{vhost}/{local}") }
 }
 
-/// The topics of the queues that a queue's dead-letter exchange routes to directly.
-fn letter_topics(topology: &Topology, Queue { declared, rules, .. }: &Queue) -> Vec<String> {
-    let host = &declared.name.host;
-    let Some(exchange) =
-        rules.dead_letter_exchange.as_ref().and_then(|it| topology.exchange(host, it))
+/// Returns the topics of some queues that a queue's dead-letter exchange routes to. Without a fixed dead-letter routing key, any queue that is bound to that exchange counts.
+fn dead_letter_topics(
+    topology: &Topology,
+    Queue { declared, rules: queue_arguments, .. }: &Queue,
+) -> Vec<String> {
+    let vhost = &declared.name.host;
+    let Some(exchange) = queue_arguments
+        .dead_letter_exchange
+        .as_ref()
+        .and_then(|exchange_name| topology.exchange(vhost, exchange_name))
     else {
         return Vec::new();
     };
 
-    let names: BTreeSet<&str> = match rules.dead_letter_key.as_deref() {
+    let names: BTreeSet<&str> = match queue_arguments.dead_letter_key.as_deref() {
         Some(key) => {
-            let queues = route(topology, exchange, &[key], &Properties::default(), Jms::default());
-            queues.into_iter().take(LETTER_QUEUES_MAX).map(|it| &*it.declared.name.local).collect()
+            let queues =
+                route_message(topology, exchange, &[key], &Properties::default(), Jms::default());
+            queues
+                .into_iter()
+                .take(DEAD_LETTER_QUEUES_MAX)
+                .map(|queue| &*queue.declared.name.local)
+                .collect()
         }
         None => {
-            let bound = topology.bindings_from(&exchange.name, "").take(LETTER_QUEUES_MAX);
-            bound
-                .filter_map(
-                    |it| if let Target::Queue(name) = &it.target { Some(&**name) } else { None },
-                )
+            let bindings = topology.bindings_from(&exchange.name, "").take(DEAD_LETTER_QUEUES_MAX);
+            bindings
+                .filter_map(|binding| {
+                    if let Target::Queue(name) = &binding.target { Some(&**name) } else { None }
+                })
                 .collect()
         }
     };
-    names.into_iter().map(|it| topic_of(host, it)).collect()
+    names.into_iter().map(|name| topic_of(vhost, name)).collect()
 }
 
-/// Explains how a message would be routed: one step for each binding on its way, and the topics that it reaches. Steps are left out if the
-/// caller may not describe their exchange or queue.
-fn explain(agent: &Agent, question: &Question) -> Result<RoutePlan> {
-    let host = question.vhost.as_deref().unwrap_or(DEFAULT_HOST);
+/// Explains for `walser route` how a message would be routed: one step for each binding on its way, and the topics that it reaches. Steps are left out if the caller may not describe their exchange or queue.
+fn explain_route(agent: &Agent, query: &Question) -> Result<RoutePlan> {
+    let vhost = query.vhost.as_deref().unwrap_or(DEFAULT_HOST);
     let image = agent.gateway().image();
-    let key = question.key.as_deref().or(question.to.as_deref()).unwrap_or_default();
-    let name = question.exchange.as_deref().unwrap_or_default();
+    let key = query.key.as_deref().or(query.to.as_deref()).unwrap_or_default();
+    let name = query.exchange.as_deref().unwrap_or_default();
     #[cfg(feature = "stomp")]
-    let destination = if question.protocol == "stomp" {
+    let destination = if query.protocol == "stomp" {
         crate::stomp::destination::Destination::parse(key).ok()
     } else {
         None
     };
     #[cfg(feature = "stomp")]
-    let (name, key) = destination.as_ref().map_or((name, key), |it| it.route());
-    check_keys(&[key])?;
+    let (name, key) = destination.as_ref().map_or((name, key), |destination| destination.route());
+    validate_routing_keys(&[key])?;
 
-    let connection = AmqpAgent::new(agent.clone()).operate(host)?;
-    let first = match image.topology().exchange(host, name) {
+    let connection = AmqpAgent::new(agent.clone()).connect_as_operator(vhost)?;
+    let first_exchange = match image.topology().exchange(vhost, name) {
         // The default exchange needs the permission on the queue that the key names, as it does for a publisher.
-        Some(default) if name.is_empty() => {
-            connection.require_on_queue(Action::Describe, key).map(|()| default.clone())?
+        Some(default_exchange) if name.is_empty() => {
+            connection.require_on_queue(Action::Describe, key).map(|()| default_exchange.clone())?
         }
         _ => connection.exchange(name, Action::Describe)?,
     };
 
     Kind::Invalid.unless(
-        question.headers.keys().all(|it| it.len() < 256),
+        query.headers.keys().all(|name| name.len() < 256),
         "The name of a header has at most 255 bytes.",
     )?;
-    if first.is_internal {
+    if first_exchange.is_internal {
         let gets_message = false;
         let steps = vec![Step::new(
             "exchange",
-            &first.name.local,
+            &first_exchange.name.local,
             gets_message,
             "it is internal, so only exchanges can send to it",
         )];
@@ -315,38 +386,40 @@ fn explain(agent: &Agent, question: &Question) -> Result<RoutePlan> {
 
     let topology = image.topology();
     let mut headers = TableBuilder::default();
-    question.headers.iter().for_each(|(name, value)| _ = headers.put(name, Value::text(value)));
+    query.headers.iter().for_each(|(name, value)| _ = headers.put(name, Value::text(value)));
     let properties = Properties { headers: Some(headers.table()), ..Properties::default() };
-    let matched = std::cell::RefCell::new(BTreeSet::new());
+    // A first routing only collects the bindings that match.
+    let matched_bindings = std::cell::RefCell::new(BTreeSet::new());
     let envelope = broker::topology::Envelope { keys: &[key], properties: &properties };
-    topology.route(&first, envelope, &|hop| {
+    topology.route(&first_exchange, envelope, &|hop| {
         if let broker::topology::Hop::Binding(binding) = hop {
-            matched.borrow_mut().insert(std::ptr::from_ref(binding));
+            matched_bindings.borrow_mut().insert(std::ptr::from_ref(binding));
         }
         true
     });
 
-    let matched = matched.into_inner();
-    let queues = route(topology, &first, &[key], &properties, Jms::default());
+    let matched_bindings = matched_bindings.into_inner();
+    let queues = route_message(topology, &first_exchange, &[key], &properties, Jms::default());
     let may_describe = |resource: String| agent.may(Action::Describe, Resource::topic(&resource));
     let mut steps = Vec::new();
-    let mut reached = vec![&*first];
-    for at in 0.. {
-        let Some(&exchange) = reached.get(at) else { break };
+    let mut exchanges_to_visit = vec![&*first_exchange];
+    // Visits the exchanges breadth first; the list grows on the way.
+    for index in 0.. {
+        let Some(&exchange) = exchanges_to_visit.get(index) else { break };
         let name = &exchange.name.local;
-        let mut next = Vec::new();
-        let (hits, misses): (Vec<&Binding>, _) = topology
+        let mut next_exchange_names = Vec::new();
+        let (matching, not_matching): (Vec<&Binding>, _) = topology
             .bindings_from(&exchange.name, "")
-            .map(|it| &**it)
-            .partition(|it| matched.contains(&std::ptr::from_ref(*it)));
-        let alternate = if hits.is_empty() { exchange.alternate() } else { None };
-        let mut exchange_steps = Vec::from_iter(alternate.map(|it| {
-            let exists = topology.exchange(host, it).is_some();
+            .map(|binding| &**binding)
+            .partition(|binding| matched_bindings.contains(&std::ptr::from_ref(*binding)));
+        let alternate = if matching.is_empty() { exchange.alternate() } else { None };
+        let mut exchange_steps = Vec::from_iter(alternate.map(|alternate| {
+            let exists = topology.exchange(vhost, alternate).is_some();
             (
-                exchange_resource(host, it),
+                exchange_resource(vhost, alternate),
                 Step::new(
                     "exchange",
-                    it,
+                    alternate,
                     exists,
                     format!(
                         "it is the alternate of '{name}'{}",
@@ -356,35 +429,38 @@ fn explain(agent: &Agent, question: &Question) -> Result<RoutePlan> {
             )
         }));
 
-        next.extend(alternate);
+        next_exchange_names.extend(alternate);
 
-        for (binding, is_hit) in hits
+        for (binding, is_match) in matching
             .iter()
-            .map(|it| (it, true))
-            .chain(misses.iter().map(|it| (it, false)))
-            .take(BINDINGS_MAX)
+            .map(|binding| (binding, true))
+            .chain(not_matching.iter().map(|binding| (binding, false)))
+            .take(EXPLAINED_BINDINGS_MAX)
         {
-            let why = reason(exchange, binding, is_hit);
+            let explanation = explain_binding(exchange, binding, is_match);
             exchange_steps.push(match &binding.target {
                 Target::Exchange(target) => {
-                    next.extend(is_hit.then_some(&**target));
-                    (exchange_resource(host, target), Step::new("exchange", target, is_hit, why))
+                    next_exchange_names.extend(is_match.then_some(&**target));
+                    (
+                        exchange_resource(vhost, target),
+                        Step::new("exchange", target, is_match, explanation),
+                    )
                 }
                 Target::Queue(target) => {
                     let gets_message =
-                        is_hit && queues.iter().any(|it| it.declared.name.local == *target);
-                    let why = if is_hit && !gets_message {
-                        format!("{why}, but its selector does not")
+                        is_match && queues.iter().any(|queue| queue.declared.name.local == *target);
+                    let explanation = if is_match && !gets_message {
+                        format!("{explanation}, but its selector does not")
                     } else {
-                        why
+                        explanation
                     };
                     (
-                        topic_of(host, target),
+                        topic_of(vhost, target),
                         Step::new(
                             "queue",
-                            &shown(&Name::new(host, target.clone())),
+                            &display_name(&Name::new(vhost, target.clone())),
                             gets_message,
-                            why,
+                            explanation,
                         ),
                     )
                 }
@@ -393,26 +469,26 @@ fn explain(agent: &Agent, question: &Question) -> Result<RoutePlan> {
 
         if name.is_empty() {
             let gets_message = !queues.is_empty();
-            let name = shown(&Name::new(host, key));
-            let why = if gets_message {
+            let name = display_name(&Name::new(vhost, key));
+            let explanation = if gets_message {
                 "the default exchange sends to the queue that the key names"
             } else {
                 "there is no such queue"
             };
             exchange_steps
-                .push((topic_of(host, key), Step::new("queue", &name, gets_message, why)));
-        } else if hits.len() + misses.len() == 0 {
+                .push((topic_of(vhost, key), Step::new("queue", &name, gets_message, explanation)));
+        } else if matching.len() + not_matching.len() == 0 {
             let gets_message = false;
             exchange_steps.insert(
                 0,
                 (
-                    exchange_resource(host, name),
+                    exchange_resource(vhost, name),
                     Step::new("exchange", name, gets_message, "it has no binding"),
                 ),
             );
         }
 
-        if name.is_empty() || may_describe(exchange_resource(host, name)) {
+        if name.is_empty() || may_describe(exchange_resource(vhost, name)) {
             steps.extend(
                 exchange_steps
                     .into_iter()
@@ -420,30 +496,34 @@ fn explain(agent: &Agent, question: &Question) -> Result<RoutePlan> {
             );
         }
 
-        for further in next.into_iter().filter_map(|it| topology.exchange(host, it)) {
-            if reached.len() < BINDINGS_MAX && reached.iter().all(|it| it.name != further.name) {
-                reached.push(further);
+        for next_exchange in
+            next_exchange_names.into_iter().filter_map(|name| topology.exchange(vhost, name))
+        {
+            if exchanges_to_visit.len() < EXPLAINED_BINDINGS_MAX
+                && exchanges_to_visit.iter().all(|visited| visited.name != next_exchange.name)
+            {
+                exchanges_to_visit.push(next_exchange);
             }
         }
     }
 
     let topics = queues
         .iter()
-        .filter_map(|it| Some((image.topic_by_id(it.topic)?.name.clone(), Some(key.into()))));
+        .filter_map(|queue| Some((image.topic_by_id(queue.topic)?.name.clone(), Some(key.into()))));
     let config = agent.gateway().config();
-    let is_shared_with_mqtt = (host, name) == (DEFAULT_HOST, broker::topology::SHARED_EXCHANGE);
-    let mqtt_name = if is_shared_with_mqtt { config.mqtt.name_of_key(key) } else { None };
-    let mqtt_topic = mqtt_name.map(|name| {
-        let rule = config.mqtt.rule_for(&name);
-        (rule.topic.clone(), name.strip_prefix(&*rule.prefix).map(Into::into))
+    let is_shared_with_mqtt = (vhost, name) == (DEFAULT_HOST, broker::topology::SHARED_EXCHANGE);
+    let mqtt_topic_name = if is_shared_with_mqtt { config.mqtt.name_of_key(key) } else { None };
+    let mqtt_log_topic = mqtt_topic_name.map(|name| {
+        let mapping = config.mqtt.rule_for(&name);
+        (mapping.topic.clone(), name.strip_prefix(&*mapping.prefix).map(Into::into))
     });
-    Ok(RoutePlan { steps, topics: topics.chain(mqtt_topic).collect() })
+    Ok(RoutePlan { steps, topics: topics.chain(mqtt_log_topic).collect() })
 }
 
 /// Says why a binding of an exchange matches a message, or why it does not.
-fn reason(exchange: &Exchange, binding: &Binding, is_hit: bool) -> String {
+fn explain_binding(exchange: &Exchange, binding: &Binding, is_match: bool) -> String {
     let name = &exchange.name.local;
-    match (exchange.routing(), is_hit) {
+    match (exchange.routing(), is_match) {
         (ExchangeKind::ConsistentHash, true) => format!("the hash of '{name}' chooses it"),
         (ExchangeKind::ConsistentHash, false) => format!("the hash of '{name}' chooses another"),
         (ExchangeKind::Fanout, _) => format!("'{name}' is a fanout exchange"),

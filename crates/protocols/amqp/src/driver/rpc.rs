@@ -1,7 +1,6 @@
 //! The requests between nodes about queues. The encoding identifies variants by position, so new variants go to the end.
 //!
-//! A consumer is a *member* at the dispatcher of each partition of its queue. A member has at most one [`QueueRequest::Take`] and one
-//! [`QueueRequest::Update`] in flight, and may repeat both.
+//! A consumer is attached to the dispatcher of each partition of its queue. At each, it has at most one [`QueueRequest::Fetch`] and one [`QueueRequest::Update`] in flight, and may repeat both.
 
 use gateway::link::{self, Effect};
 use std::ops::Range;
@@ -19,14 +18,15 @@ impl link::Request for DispatcherRequest {
     const NAME: &'static str = "amqp.dispatcher";
     type Response = gateway::Result<QueueReply>;
 
+    /// Classifies the request, which decides whether it may be retried, and whether a fenced node may send it.
     fn effect(&self) -> Effect {
         match self.1 {
             QueueRequest::Count { .. }
             | QueueRequest::CountAll { .. }
-            | QueueRequest::Describe(_)
+            | QueueRequest::DescribeConsumer(_)
             | QueueRequest::Activity => Effect::Read,
-            // These name their member, and a fenced node still has to release what it holds.
-            QueueRequest::Attach(_) | QueueRequest::Take { .. } | QueueRequest::Update { .. } => {
+            // These name their consumer, and a fenced node still has to release what it holds.
+            QueueRequest::Attach(_) | QueueRequest::Fetch { .. } | QueueRequest::Update { .. } => {
                 Effect::Conditional
             }
             QueueRequest::Purge | QueueRequest::StoreDeadLetters => Effect::IdempotentWrite,
@@ -34,7 +34,7 @@ impl link::Request for DispatcherRequest {
     }
 }
 
-/// Direct replies, as records, for the consumer with this token. [`QueueReply::Updated`] tells how many it had room for.
+/// Direct replies, as records, for the consumer with this token. [`QueueResponse::Updated`] tells how many it could buffer.
 /// An empty list says that the consumer has missed replies, and cancels it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct DirectReplies(pub u128, pub Vec<Bytes>);
@@ -43,22 +43,21 @@ link::request!(DirectReplies, "amqp.direct_replies", Write, Data => gateway::Res
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum QueueRequest {
-    /// Adds a member.
-    Attach(Box<Attach>),
-    /// Confirms that the member has `received` so many deliveries in all, and waits for further ones. Without `wants`, it is only a
-    /// heartbeat.
-    Take {
-        member: u64,
-        received: u64,
-        wants: bool,
+    /// Adds a consumer.
+    Attach(Box<AttachRequest>),
+    /// Confirms that the consumer has received so many deliveries in all, and waits for further ones. Without `wants_records`, it is only a heartbeat.
+    Fetch {
+        consumer_id: u64,
+        received_count: u64,
+        wants_records: bool,
     },
     Update {
-        member: u64,
-        update: Arc<Update>,
+        consumer_id: u64,
+        update: Arc<ConsumerUpdate>,
     },
-    /// Counts the messages and lists the consumers. With `is_use`, it also restarts the time of `x-expires`.
+    /// Counts the messages and lists the consumers. With `is_client_use`, it also restarts the time of `x-expires`.
     Count {
-        is_use: bool,
+        is_client_use: bool,
     },
     Purge,
     /// Like `Count`, but also counts as ready the records behind an open transaction.
@@ -66,33 +65,34 @@ pub(crate) enum QueueRequest {
         /// Also counts what a deletion would lose on its way: dead letters, and deliveries that no consumer's node has yet.
         for_deletion: bool,
     },
-    /// Prepares the deletion of the queue. Answers once the pending dead letters are stored, beyond the limits of their target queues if
-    /// need be. It does not wait for dead letters that are unroutable or refused.
+    /// Prepares the deletion of the queue. Responds once the pending dead letters are stored, beyond the limits of their target queues if need be. It does not wait for dead letters that are unroutable or rejected.
     StoreDeadLetters,
-    /// Describes the member with this id, as the only consumer of an otherwise empty count. Only the leader's own node sends it.
-    Describe(u64),
+    /// Describes the consumer with this id, as the only consumer of an otherwise empty count. Only the leader's own node sends it.
+    DescribeConsumer(u64),
     /// Asks for the rates of the queue, and for what each consumer holds.
     Activity,
 }
 
-/// A new member of a dispatcher.
+/// A new consumer of a dispatcher.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Attach {
+pub(crate) struct AttachRequest {
+    #[deprecated = "RN:pub:7991858:member:consumer_id"]
     pub member: u64,
     /// The node of its connection, with that node's broker epoch.
     pub node: (NodeId, i64),
     pub options: Box<SubscriptionOptions>,
+    #[deprecated = "RN:pub:7148480:who:identity"]
     pub who: Box<ConsumerView>,
     pub was_active: bool,
     /// The records that it still holds from an earlier dispatcher.
     pub claims: Vec<DeliveredRange>,
     pub origin: Origin,
-    pub stream: StreamReading,
+    pub stream: StreamCursor,
 }
 
-/// What a member reads of a stream queue.
+/// What a consumer reads of a stream queue.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct StreamReading {
+pub(crate) struct StreamCursor {
     /// The offset of its next record.
     pub position: i64,
     /// The leader epoch in which the log has reached that offset. `None` if its client has named the offset.
@@ -110,19 +110,24 @@ pub struct StreamFilter {
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Update {
-    /// The sequence number of the update among those of its member.
+pub(crate) struct ConsumerUpdate {
+    /// The sequence number of the update among those of its consumer.
     pub sequence: u64,
-    /// The member gets no more than so many deliveries in all.
+    /// The consumer gets no more than so many deliveries in all.
+    #[deprecated = "RN:pub:3618581:limit:send_limit"]
     pub limit: u64,
     pub settlements: Vec<(DeliveredRange, Outcome)>,
-    /// The member takes the records that are ready now, and forfeits the rest of its limit.
+    /// The consumer takes the records that are ready now, and forfeits the rest of its limit.
+    #[deprecated = "RN:pub:9316151:drains:is_drain"]
     pub drains: bool,
-    /// The member stops being a consumer, but keeps the records that it holds.
+    /// The consumer gets nothing more, but keeps the records that it holds.
+    #[deprecated = "RN:pub:6518030:cancels:is_cancel"]
     pub cancels: bool,
-    /// The member ends. The answer waits until its settlements are stored.
+    /// The consumer detaches. The response waits until its settlements are stored.
+    #[deprecated = "RN:pub:141037:leaves:is_leaving"]
     pub leaves: bool,
-    /// The answer waits until its settlements are stored.
+    /// The response waits until its settlements are stored.
+    #[deprecated = "RN:pub:3949639:syncs:needs_sync"]
     pub syncs: bool,
 }
 
@@ -130,6 +135,7 @@ pub(crate) struct Update {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DeliveredRange {
     pub offsets: Range<i64>,
+    #[deprecated = "RN:pub:6342258:level:priority_level"]
     pub level: u8,
     /// The leader epoch of the delivery. After an unclean election, the offsets may be those of other records.
     pub epoch: i32,
@@ -141,7 +147,7 @@ impl DeliveredRange {
     }
 
     /// Extends the range by `next` if that follows directly, with the same priority and epoch. Returns whether it did.
-    pub(crate) fn absorb(&mut self, next: &DeliveredRange) -> bool {
+    pub(crate) fn try_extend(&mut self, next: &DeliveredRange) -> bool {
         let follows = (self.offsets.end, self.level, self.epoch)
             == (next.offsets.start, next.level, next.epoch);
         if follows {
@@ -151,13 +157,13 @@ impl DeliveredRange {
     }
 }
 
-/// Whether a consumer also gets the next record in a round robin, given the messages that it holds and the deliveries so far.
+/// Whether a consumer also gets the next record in a round robin, given its unsettled messages and the deliveries so far.
 ///
 /// Consecutive records share one bookkeeping entry. So consumers that hold very many get their records in runs, which saves memory.
-pub(crate) fn keeps_turn(held: i64, deliveries: u64) -> bool {
-    const MANY: i64 = 4_096;
-    const RUN: u64 = 32;
-    held >= MANY && deliveries % RUN != RUN - 1
+pub(crate) fn keeps_round_robin_turn(unsettled_count: i64, delivery_count: u64) -> bool {
+    const MANY_UNSETTLED: i64 = 4_096;
+    const RUN_LENGTH: u64 = 32;
+    unsettled_count >= MANY_UNSETTLED && delivery_count % RUN_LENGTH != RUN_LENGTH - 1
 }
 
 /// What becomes of a delivered message.
@@ -190,6 +196,7 @@ pub struct SubscriptionOptions {
     /// No other consumer may read the queue.
     pub is_exclusive: bool,
     /// The consumer sends no acknowledgements: a message is finished once it is written to the socket.
+    #[deprecated = "RN:pub:8144833:is_settled:no_ack"]
     pub is_settled: bool,
     /// The consumer gets copies, and the messages stay.
     pub is_browser: bool,
@@ -197,8 +204,9 @@ pub struct SubscriptionOptions {
     pub is_transient: bool,
     /// The consumer gets only the messages that pass this JMS selector.
     pub selector: Option<String>,
-    /// Where the consumer begins in a stream queue. Its own node turns that into an offset. Other queues refuse it.
+    /// Where the consumer begins in a stream queue. Its own node turns that into an offset. Other queues reject it.
     #[serde(skip)]
+    #[deprecated = "RN:pub:1489469:start:stream_start"]
     pub start: Option<StreamStart>,
     /// Which messages of a stream queue the consumer wants.
     #[serde(skip)]
@@ -223,8 +231,8 @@ pub enum StreamStart {
 }
 
 impl StreamStart {
-    /// Reads `first`, `last`, `next`, or an age such as `1h`.
-    pub(crate) fn named(text: &str) -> Option<StreamStart> {
+    /// Parses a value of `x-stream-offset`: `first`, `last`, `next`, or an age such as `1h`.
+    pub(crate) fn parse(text: &str) -> Option<StreamStart> {
         match text {
             "first" => Some(StreamStart::First),
             "last" => Some(StreamStart::Last),
@@ -235,42 +243,53 @@ impl StreamStart {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
+#[deprecated = "RN:pub:9511296:QueueReply:QueueResponse"]
 pub enum QueueReply {
-    /// The dispatcher has no such member. It may be a new dispatcher.
+    /// The dispatcher has no such consumer. It may be a new dispatcher.
+    #[deprecated = "RN:pub:6171155:Unknown:UnknownConsumer"]
     Unknown,
     /// An exclusive consumer is in the way, or the new one wants to be exclusive. To [`QueueRequest::StoreDeadLetters`]: dead letters
     /// remain that must not be lost.
     InUse,
     Attached,
     /// The deliveries that follow those that were confirmed.
+    #[deprecated = "RN:pub:9105696:Taken:Fetched"]
     Taken {
         epoch: i32,
         messages: Vec<DispatchedRecord>,
     },
-    /// How many deliveries the member has got in all, and how many messages wait.
+    /// How many deliveries the consumer has got in all, and how many messages wait.
     Updated {
+        #[deprecated = "RN:pub:5589757:sent:sent_count"]
         sent: u64,
+        #[deprecated = "RN:pub:8688317:ready:ready_count"]
         ready: i64,
     },
     /// The counts of the queue. After a purge, they are those from before it.
     Counted(Depth),
     /// To [`QueueRequest::StoreDeadLetters`].
+    #[deprecated = "RN:pub:1678065:Stored:DeadLettersStored"]
     Stored,
     /// The deliveries and settlements in a second, and the consumers with the messages that each holds.
+    #[deprecated = "RN:pub:7457162:Active:Activity"]
     Active([f64; 2], Vec<(ConsumerView, Origin, i64)>),
 }
 
-/// A record for a member.
+/// A record for a consumer.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct DispatchedRecord {
     pub offset: i64,
     pub timestamp: i64,
+    #[deprecated = "RN:pub:7961909:level:priority_level"]
     pub level: u8,
     /// The deliveries before this one.
+    #[deprecated = "RN:pub:8707202:failures:failed_deliveries"]
     pub failures: i16,
     /// An earlier leader may have delivered it, and could not store that.
+    #[deprecated = "RN:pub:9817463:is_inherited:is_from_earlier_leader"]
     pub is_inherited: bool,
-    /// No member has had it or looked at it.
+    /// No consumer has had it or looked at it.
+    #[deprecated = "RN:pub:3718425:is_first:is_first_delivery"]
     pub is_first: bool,
     pub record: Bytes,
 }
@@ -318,13 +337,16 @@ pub struct ConsumerView {
 
 /// Where a consumer comes from.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[deprecated = "RN:pub:3308786:Origin:ConsumerOrigin"]
 pub struct Origin {
     /// The id of its connection.
     pub connection: Option<String>,
     /// A random number that it has at all partitions.
+    #[deprecated = "RN:pub:1160739:number:subscription_token"]
     pub number: u64,
     /// Its prefetch count. `None` if it grants credit instead.
     pub prefetch: Option<u32>,
     /// See [`SubscriptionOptions::is_settled`].
+    #[deprecated = "RN:pub:4030744:is_settled:no_ack"]
     pub is_settled: bool,
 }

@@ -17,15 +17,15 @@ use gateway::{Result, incomplete, unavailable};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
+use super::queue_manager::QueueManager;
 use super::reservations::SealId;
-use super::routing::Routing;
 use super::rpc::{Depth, DispatcherRequest, QueueReply, QueueRequest};
 
 /// How long a seal waits for the deletion. The leader then asks for a new epoch, which voids it.
-const SEALED_MAX: Duration = Duration::from_secs(3);
+const SEAL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How often a leader looks whether a seal may end.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+/// How often a leader checks whether a seal may end.
+const SEAL_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Seals a partition, and counts it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -44,10 +44,11 @@ pub(super) struct Sealed {
 pub(super) struct Unseal(SealId);
 link::request!(Unseal, "amqp.unseal", Conditional, Data => Result<()>);
 
-impl Routing {
-    /// Deletes a queue if `check` accepts its counts, and returns them. Nothing reaches the queue in
-    /// between. `delete` submits the request.
-    pub(crate) async fn delete_if<F: Future<Output = Result<bool>>>(
+impl QueueManager {
+    /// Deletes a queue if `check` accepts its counts, and returns them. `delete` submits the request.
+    ///
+    /// Each partition is first *sealed*: its leader rejects new messages and consumers, so nothing reaches the queue between the check and the deletion. The deletion names the leader epochs of the seals, and is ignored if one has changed.
+    pub(crate) async fn delete_queue_if<F: Future<Output = Result<bool>>>(
         &self,
         queue: &Queue,
         check: impl Fn(&Depth) -> Result<()>,
@@ -55,105 +56,129 @@ impl Routing {
     ) -> Result<Depth> {
         let token = self.node().env.random.next_u64();
         let seal_id = |partition| ((queue.topic, queue.id, partition), token);
-        let partitions = self.partitions_of(queue);
+        let partitions = self.partition_indexes(queue);
 
-        let sealing = partitions.clone().map(async |partition| {
-            self.at_partition(queue, partition, &SealPartition(seal_id(partition)), CALL_TIME_MAX)
-                .await
+        let seal_calls = partitions.clone().map(async |partition| {
+            self.call_partition_leader(
+                queue,
+                partition,
+                &SealPartition(seal_id(partition)),
+                CALL_TIME_MAX,
+            )
+            .await
         });
-        let checked = try_join_all(Vec::from_iter(sealing)).await.and_then(|sealed| {
-            let epochs = sealed.iter().map(|partition| partition.leader_epoch).collect();
-            let depth = sealed.into_iter().map(|partition| partition.depth).sum();
-            check(&depth).map(|()| (depth, epochs))
-        });
+        let check_result =
+            try_join_all(Vec::from_iter(seal_calls)).await.and_then(|sealed_partitions| {
+                let leader_epochs =
+                    sealed_partitions.iter().map(|partition| partition.leader_epoch).collect();
+                let depth = sealed_partitions.into_iter().map(|partition| partition.depth).sum();
+                check(&depth).map(|()| (depth, leader_epochs))
+            });
 
-        let (depth, epochs) = match checked {
-            Ok(checked) => checked,
+        let (depth, leader_epochs) = match check_result {
+            Ok(check_result) => check_result,
             Err(error) => {
-                let unsealing = partitions.map(async |partition| {
-                    self.at_partition(queue, partition, &Unseal(seal_id(partition)), SEALED_MAX)
-                        .await
+                // A seal that this fails to end runs into its own timeout.
+                let unseal_calls = partitions.map(async |partition| {
+                    self.call_partition_leader(
+                        queue,
+                        partition,
+                        &Unseal(seal_id(partition)),
+                        SEAL_TIMEOUT,
+                    )
+                    .await
                 });
-                join_all(Vec::from_iter(unsealing)).await;
+                join_all(Vec::from_iter(unseal_calls)).await;
                 return Err(error);
             }
         };
 
-        delete(TopologyRequest::DeleteUnusedQueue(queue.topic, queue.id, epochs)).await?;
+        delete(TopologyRequest::DeleteUnusedQueue(queue.topic, queue.id, leader_epochs)).await?;
         if self.node().image().topology().has_queue(queue) {
             return Err(unavailable("the queue has changed its leader, and was not deleted"));
         }
         Ok(depth)
     }
 
-    /// Handles a [`SealPartition`].
-    pub(super) async fn seal(
-        self: Arc<Routing>,
+    /// Seals a partition of a queue before a conditional deletion, so that it accepts no new message or consumer. Returns its counts and its leader epoch, once all its records are committed.
+    pub(super) async fn handle_seal(
+        self: Arc<QueueManager>,
         SealPartition(id): SealPartition,
         validity: Validity,
     ) -> Result<Sealed> {
-        let (key @ (topic, _, number), _) = id;
-        let partition = self.led_partition(topic, number)?;
+        let (key @ (topic, _, partition_index), _) = id;
+        let partition = self.leader_partition(topic, partition_index)?;
         let leader_epoch = partition.leader_epoch().0;
 
         // The new seal comes first, because a repeated request replaces the earlier one.
         let seal = partition.seal();
-        let (unseal, unsealed) = oneshot::channel();
-        self.seals.0.lock().insert(id, unseal);
-        let led = PartitionAtEpoch { topic, partition: number, leader_epoch };
-        self.remote.spawn(self.clone().keep_seal(seal, id, led, unsealed));
+        let (unseal_sender, unseal_receiver) = oneshot::channel();
+        self.seals.0.lock().insert(id, unseal_sender);
+        let partition_at_epoch =
+            PartitionAtEpoch { topic, partition: partition_index, leader_epoch };
+        self.internal_client.spawn(self.clone().hold_seal(
+            seal,
+            id,
+            partition_at_epoch,
+            unseal_receiver,
+        ));
 
-        let committed = timeout(NODE_WAIT, until_committed(&partition)).await;
+        let committed = timeout(NODE_WAIT, wait_until_committed(&partition)).await;
         committed.ok_or_else(|| unavailable("the replicas of the queue do not answer"))?;
-        let count = DispatcherRequest(key, QueueRequest::CountAll { for_deletion: true });
-        match self.answer(count, validity).await? {
+        let count_request = DispatcherRequest(key, QueueRequest::CountAll { for_deletion: true });
+        match self.handle_dispatcher_request(count_request, validity).await? {
             QueueReply::Counted(depth) => Ok(Sealed { depth, leader_epoch }),
             _ => Err(incomplete()),
         }
     }
 
-    /// Handles an [`Unseal`].
-    pub(super) fn unseal(&self, Unseal(id): &Unseal) {
+    /// Ends a seal whose caller does not delete the queue, so that the partition accepts messages again.
+    pub(super) fn handle_unseal(&self, Unseal(id): &Unseal) {
         self.seals.0.lock().remove(id);
     }
 
-    /// Keeps a seal until no deletion can rely on it any more.
-    async fn keep_seal(
-        self: Arc<Routing>,
+    /// Keeps a partition sealed against messages and consumers until no deletion can rely on that any more: the caller has unsealed it, the queue is deleted, or the leader epoch has changed.
+    ///
+    /// If the deletion is overdue, this asks for a new leader epoch, because only that rules out a late deletion.
+    async fn hold_seal(
+        self: Arc<QueueManager>,
         seal: Seal,
         id: SealId,
-        led: PartitionAtEpoch,
-        mut unsealed: oneshot::Receiver<()>,
+        partition_at_epoch: PartitionAtEpoch,
+        mut unseal_receiver: oneshot::Receiver<()>,
     ) {
-        let ((topic, queue_id, number), _) = id;
+        let ((topic, queue_id, partition_index), _) = id;
         let may_be_deleted = || {
             let image = self.node().image();
-            let partition = image.topic_by_id(topic).and_then(|topic| topic.partition(number));
+            let partition =
+                image.topic_by_id(topic).and_then(|topic| topic.partition(partition_index));
             image.topology().queue_of(topic).is_some_and(|queue| queue.id == queue_id)
-                && partition.is_some_and(|partition| partition.leader_epoch.0 == led.leader_epoch)
+                && partition.is_some_and(|partition| {
+                    partition.leader_epoch.0 == partition_at_epoch.leader_epoch
+                })
         };
 
-        let overdue = Deadline::after(SEALED_MAX);
+        let deadline = Deadline::after(SEAL_TIMEOUT);
         while may_be_deleted() {
-            if timeout(LOOK_EVERY, &mut unsealed).await.is_some() {
+            if timeout(SEAL_POLL_INTERVAL, &mut unseal_receiver).await.is_some() {
                 return;
             }
-            if overdue.has_passed() {
-                let _ = self.node().submit(Operation::RenewLeader(led)).await;
+            if deadline.has_passed() {
+                let _ = self.node().submit(Operation::RenewLeader(partition_at_epoch)).await;
             }
         }
 
         // The partition itself has to know of the deletion, or it would acknowledge a message.
         self.node().catch_up().await;
         drop(seal);
-        drop(unsealed);
-        self.seals.0.lock().retain(|_, unseal| !unseal.is_closed());
+        drop(unseal_receiver);
+        self.seals.0.lock().retain(|_, sender| !sender.is_closed());
     }
 }
 
 /// Waits until all records of a sealed partition are committed, so that a count includes them.
-async fn until_committed(partition: &Partition) {
+async fn wait_until_committed(partition: &Partition) {
     while partition.open_log().is_some_and(|log| partition.high_watermark() < log.log_end()) {
-        sleep(LOOK_EVERY).await;
+        sleep(SEAL_POLL_INTERVAL).await;
     }
 }

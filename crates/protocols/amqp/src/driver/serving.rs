@@ -14,171 +14,234 @@ use gateway::{Eviction, Kind, Result, unavailable};
 use records::Offset;
 use tokio::sync::{mpsc, oneshot};
 
-use super::capacity::Release;
-use super::dispatcher::run;
-use super::routing::Routing;
+use super::capacity::ReleaseCapacity;
+use super::dispatcher::run_dispatcher;
+use super::queue_manager::QueueManager;
 use super::rpc::{Depth, QueueReply, QueueRequest};
 use super::sealing::Unseal;
-use super::slots::{IdleSummary, Key, Reply, Request, Slot, needs_running_dispatcher};
+use super::slots::{
+    DispatcherKey, DispatcherMessage, DispatcherSlot, IdleSummary, Responder,
+    needs_running_dispatcher,
+};
 use crate::limits::TAKE_WAIT;
 
-/// The longest and the shortest time between two patrols.
-const PATROL_MAX: Duration = Duration::from_secs(1);
-const PATROL_MIN: Duration = Duration::from_millis(50);
+/// The longest and the shortest time between two runs of the maintenance.
+const MAINTENANCE_INTERVAL_MAX: Duration = Duration::from_secs(1);
+const MAINTENANCE_INTERVAL_MIN: Duration = Duration::from_millis(50);
 
-impl Routing {
-    /// Serves the requests of `rpc` at this node.
-    pub(crate) fn serve(self: &Arc<Routing>) {
+/// What to do with the delayed messages of a partition that are not due yet.
+#[derive(Clone, Copy)]
+enum DelayedAction {
+    Count,
+    Discard,
+}
+
+/// Which running dispatchers have to look at the metadata again.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum WakeScope {
+    /// A node has come or gone, or a policy has changed.
+    All,
+    DeletedQueues,
+}
+
+impl QueueManager {
+    /// Registers this node's handlers for the requests that other nodes send about AMQP queues.
+    pub(crate) fn register_rpc_handlers(self: &Arc<QueueManager>) {
         let link = self.node().link();
-        link.serve(self, Routing::answer);
-        link.serve(self, Routing::seal);
-        link.serve(self, async |routing: Arc<Routing>, request: Unseal, _| {
-            routing.unseal(&request);
+        link.serve(self, QueueManager::handle_dispatcher_request);
+        link.serve(self, QueueManager::handle_seal);
+        link.serve(self, async |queue_manager: Arc<QueueManager>, request: Unseal, _| {
+            queue_manager.handle_unseal(&request);
             Ok(())
         });
-        link.serve(self, Routing::grant_room);
-        link.serve(self, async |routing: Arc<Routing>, request: Release, _| {
-            routing.release_room(&request);
+        link.serve(self, QueueManager::handle_reserve_capacity);
+        link.serve(self, async |queue_manager: Arc<QueueManager>, request: ReleaseCapacity, _| {
+            queue_manager.handle_release_capacity(&request);
             Ok(())
         });
-        self.remote.router.serve(self, super::census::answer);
-        self.remote.router.serve(self, |it, replies| async move { Ok(it.take_replies(replies)) });
+        self.internal_client.router.serve(self, super::node_stats::handle_node_stats_request);
+        self.internal_client.router.serve(self, |queue_manager, replies| async move {
+            Ok(queue_manager.handle_direct_replies(replies))
+        });
     }
 
-    /// Passes direct replies to their consumer on this node, and answers how many it has accepted. An empty list cancels the consumer.
-    fn take_replies(&self, DirectReplies(token, records): DirectReplies) -> QueueReply {
-        let receiver = self.repliers.lock().get(&token).and_then(Weak::upgrade);
-        let Some(receiver) = receiver else { return QueueReply::Unknown };
+    /// Passes RabbitMQ direct replies to their consumer on this node, and responds with how many it has accepted. An empty list says that replies were lost, which cancels the consumer.
+    fn handle_direct_replies(&self, DirectReplies(token, records): DirectReplies) -> QueueReply {
+        let consumer = self.reply_consumers.lock().get(&token).and_then(Weak::upgrade);
+        let Some(consumer) = consumer else { return QueueReply::Unknown };
         if records.is_empty() {
-            self.repliers.lock().remove(&token);
-            receiver.note_missed(token);
+            self.reply_consumers.lock().remove(&token);
+            consumer.mark_replies_missed(token);
         }
-        let taken = records.into_iter().take_while(|it| receiver.take_reply(token, it.clone()));
-        QueueReply::Updated { sent: taken.count() as u64, ready: 0 }
+        let accepted =
+            records.into_iter().take_while(|record| consumer.deliver_reply(token, record.clone()));
+        QueueReply::Updated { sent: accepted.count() as u64, ready: 0 }
     }
 
-    /// Passes a request to a dispatcher on this node, and waits for its answer. Counts and purges also cover the delayed messages.
-    pub(super) async fn answer(
-        self: Arc<Routing>,
-        request: DispatcherRequest,
+    /// Passes a request to the dispatcher of a queue's partition on this node, and waits for its response. Counts and purges also cover the delayed messages, which the dispatcher does not see.
+    pub(super) async fn handle_dispatcher_request(
+        self: Arc<QueueManager>,
+        dispatcher_request: DispatcherRequest,
         validity: gateway::link::Validity,
     ) -> Result<QueueReply> {
-        let DispatcherRequest((topic, id, number), ask) = request;
-        let is_take = matches!(ask, QueueRequest::Take { .. });
-        let (sender, answer) = oneshot::channel();
-        let reply = Reply { sender, validity };
-        let (delayed, delayed_bytes) = match &ask {
+        let DispatcherRequest((topic, queue_id, partition_index), request) = dispatcher_request;
+        let is_fetch = matches!(request, QueueRequest::Fetch { .. });
+        let (sender, response) = oneshot::channel();
+        let responder = Responder { sender, validity };
+        let (delayed_count, delayed_bytes) = match &request {
             QueueRequest::Count { .. } | QueueRequest::CountAll { .. } => {
-                Box::pin(self.delayed((topic, id, number), false)).await?
+                Box::pin(self.process_delayed_messages(
+                    (topic, queue_id, partition_index),
+                    DelayedAction::Count,
+                ))
+                .await?
             }
             QueueRequest::Purge => {
-                let partition = self.led_partition(topic, number)?;
-                let waiting = Box::pin(until_stable(&self, &partition));
-                let is_stable = timeout(COMMIT_TIMEOUT + COMMIT_TIMEOUT / 2, waiting).await;
+                let partition = self.leader_partition(topic, partition_index)?;
+                let transactions_ended = Box::pin(wait_for_open_transactions(&self, &partition));
+                let is_stable =
+                    timeout(COMMIT_TIMEOUT + COMMIT_TIMEOUT / 2, transactions_ended).await;
                 Kind::Conflict.unless(
                     is_stable.is_some(),
                     "messages wait behind an open transaction; purge again when that has ended",
                 )?;
-                Box::pin(self.delayed((topic, id, number), true)).await?
+                Box::pin(self.process_delayed_messages(
+                    (topic, queue_id, partition_index),
+                    DelayedAction::Discard,
+                ))
+                .await?
             }
             _ => (0, 0),
         };
 
-        send(&self, (topic, id, number), Some((ask, reply)))?;
-        let answer = if is_take {
-            timeout(TAKE_WAIT, answer)
+        send_to_dispatcher(&self, (topic, queue_id, partition_index), Some((request, responder)))?;
+        // A fetch is a long poll, which ends with an empty response.
+        let response = if is_fetch {
+            timeout(TAKE_WAIT, response)
                 .await
                 .unwrap_or(Ok(QueueReply::Taken { epoch: 0, messages: Vec::new() }))
         } else {
-            answer.await
+            response.await
         };
 
-        let mut answer = answer.map_err(|_| unavailable("the queue is changing its leader"))?;
-        if let QueueReply::Counted(depth) = &mut answer {
-            depth.ready += delayed;
+        let mut response = response.map_err(|_| unavailable("the queue is changing its leader"))?;
+        if let QueueReply::Counted(depth) = &mut response {
+            depth.ready += delayed_count;
             depth.bytes += delayed_bytes;
         }
-        Ok(answer)
+        Ok(response)
     }
 
-    /// Counts the delayed messages of a partition that are not due yet, and with `purges` discards them. Returns their number and bytes.
+    /// Counts or discards the delayed messages of a queue's partition that are not due yet. Returns their number and, for a queue with a limit, their bytes.
     ///
     /// The dispatcher has to be asked afterwards, so that no message is missed when it becomes due. A topic that existed before its queue
     /// is left alone, because its delayed messages belong to other consumers too.
-    async fn delayed(&self, (topic, id, number): Key, purges: bool) -> Result<(i64, i64)> {
+    async fn process_delayed_messages(
+        &self,
+        (topic, queue_id, partition_index): DispatcherKey,
+        action: DelayedAction,
+    ) -> Result<(i64, i64)> {
         let queue = self.node().image().topology().queue_of(topic).cloned();
-        let Some(queue) = queue.filter(|it| it.id == id && it.owns_topic) else {
+        let Some(queue) = queue.filter(|queue| queue.id == queue_id && queue.owns_topic) else {
             return Ok((0, 0));
         };
 
-        let partition = self.led_partition(topic, number)?;
-        let delays = &self.remote.drivers.delays;
-        let waiting = match (partition.delays_delivery(), purges) {
-            (false, _) => return Ok((0, 0)),
-            (true, false) => delays.waiting(&partition).await?,
-            (true, true) => delays.discard(&partition).await?,
+        let partition = self.leader_partition(topic, partition_index)?;
+        let delays = &self.internal_client.drivers.delays;
+        if !partition.delays_delivery() {
+            return Ok((0, 0));
+        }
+        let waiting = match action {
+            DelayedAction::Count => delays.waiting(&partition).await?,
+            DelayedAction::Discard => delays.discard(&partition).await?,
         };
         Ok((waiting.count, if queue.rules.is_limited() { waiting.bytes } else { 0 }))
     }
 
-    /// Follows the metadata: evicts connections if the node has lost its cluster, starts dispatchers,
-    /// and deletes the exclusive queues of lost owners.
-    /// Runs as long as the gateway does, and sleeps while there is neither a queue nor a connection.
-    pub(crate) async fn patrol(self: Arc<Routing>) {
-        let mut applied = self.node().applied.subscribe();
-        let mut served_at = self.now();
-        let registrations = |image: &Image| {
-            Vec::from_iter(image.brokers().filter(|it| !it.fenced).map(|it| (it.id, it.epoch)))
+    /// The node's background task for queues. After each change of the metadata, it closes all connections if the node was fenced or is cut off, starts the dispatchers that have work, and deletes the exclusive queues of ended connections.
+    ///
+    /// It runs as long as the gateway does, and wakes rarely while there is neither a queue nor a connection.
+    pub(crate) async fn run_maintenance(self: Arc<QueueManager>) {
+        let mut metadata_changes = self.node().applied.subscribe();
+        let mut last_in_contact_at = self.now();
+        let live_broker_epochs = |image: &Image| {
+            Vec::from_iter(
+                image
+                    .brokers()
+                    .filter(|broker| !broker.fenced)
+                    .map(|broker| (broker.id, broker.epoch)),
+            )
         };
 
-        let mut known = registrations(&self.node().image());
-        let mut deleting = None::<tokio::task::AbortHandle>;
+        let mut live_brokers = live_broker_epochs(&self.node().image());
+        let mut deletion_task = None::<tokio::task::AbortHandle>;
         let mut policies = Vec::new();
         loop {
             let image = self.node().image();
             let node = self.node();
-            let before = std::mem::replace(&mut known, registrations(&image));
+            let previous_brokers = std::mem::replace(&mut live_brokers, live_broker_epochs(&image));
             if !node.is_cut_off() {
-                served_at = self.now();
+                last_in_contact_at = self.now();
             }
 
             // The other nodes have taken this node's exclusive queues and deliveries away, or soon will.
-            if before.iter().any(|it| it.0 == node.id && !known.contains(it))
-                || self.now() > served_at + OBSTACLE_TIME_MAX
+            if previous_brokers.iter().any(|registration| {
+                registration.0 == node.id && !live_brokers.contains(registration)
+            }) || self.now() > last_in_contact_at + OBSTACLE_TIME_MAX
             {
                 self.evictions.send_replace(Eviction::Lost);
             }
 
-            let current = image.topology().policies().chain(image.topology().operator_policies());
-            let older = std::mem::replace(&mut policies, current.cloned().collect());
-            review(&self, &image, before != known || older != policies);
-            let lost = Vec::from_iter(
+            let current_policies =
+                image.topology().policies().chain(image.topology().operator_policies());
+            let previous_policies =
+                std::mem::replace(&mut policies, current_policies.cloned().collect());
+            let has_changed = previous_brokers != live_brokers || previous_policies != policies;
+            start_and_wake_dispatchers(
+                &self,
+                &image,
+                if has_changed { WakeScope::All } else { WakeScope::DeletedQueues },
+            );
+            let orphaned_queues = Vec::from_iter(
                 image
                     .topology()
                     .queues()
-                    .filter(|it| it.declared.owner.is_some_and(|by| self.has_lost(&image, by)))
+                    .filter(|queue| {
+                        queue
+                            .declared
+                            .owner
+                            .is_some_and(|owner| self.must_clean_up_after(&image, owner))
+                    })
                     .cloned(),
             );
-            if !lost.is_empty() && deleting.as_ref().is_none_or(|it| it.is_finished()) {
-                let routing = self.clone();
-                deleting = self.remote.spawn(async move { routing.delete_all(lost).await });
+            if !orphaned_queues.is_empty()
+                && deletion_task.as_ref().is_none_or(|task| task.is_finished())
+            {
+                let queue_manager = self.clone();
+                deletion_task = self.internal_client.spawn(async move {
+                    queue_manager.delete_exclusive_queues(orphaned_queues).await;
+                });
             }
 
             let is_unused =
                 image.topology().queues().next().is_none() && self.connections.lock().is_empty();
             drop(image);
-            self.traffic.sample(node, self.now());
-            sleep(PATROL_MIN).await;
-            timeout(if is_unused { OBSTACLE_TIME_MAX } else { PATROL_MAX }, applied.changed())
-                .await;
+            self.traffic.update_rates(node, self.now());
+            sleep(MAINTENANCE_INTERVAL_MIN).await;
+            timeout(
+                if is_unused { OBSTACLE_TIME_MAX } else { MAINTENANCE_INTERVAL_MAX },
+                metadata_changes.changed(),
+            )
+            .await;
         }
     }
 
     /// Whether `owner` is a connection that has ended, and this node has to delete its exclusive queues. That is the task of the owner's
     /// node, or of the controller if that node is gone.
-    fn has_lost(&self, image: &Image, owner: Owner) -> bool {
-        let is_registered =
-            image.broker(owner.node).is_some_and(|it| it.epoch == owner.epoch && !it.fenced);
+    fn must_clean_up_after(&self, image: &Image, owner: Owner) -> bool {
+        let is_registered = image
+            .broker(owner.node)
+            .is_some_and(|broker| broker.epoch == owner.epoch && !broker.fenced);
         if is_registered {
             owner.node == self.node().id && !self.connections.lock().contains_key(&owner.token)
         } else {
@@ -188,110 +251,136 @@ impl Routing {
 }
 
 /// Waits for the end of the transactions that are open now. Confirmed messages may lie behind them.
-async fn until_stable(routing: &Routing, partition: &Arc<Partition>) {
+async fn wait_for_open_transactions(queue_manager: &QueueManager, partition: &Arc<Partition>) {
     let end = partition.high_watermark();
-    let replicas = &routing.remote.replicas;
+    let replicas = &queue_manager.internal_client.replicas;
     while replicas.stable_end(partition).await.unwrap_or_else(|_| partition.last_stable()) < end {
-        sleep(PATROL_MIN).await;
+        sleep(MAINTENANCE_INTERVAL_MIN).await;
     }
 }
 
-/// Passes a request to the dispatcher of a partition, and starts the dispatcher if necessary. Answers counts for an idle queue without
-/// starting one, where it can.
-fn send(routing: &Arc<Routing>, key @ (topic, id, number): Key, request: Request) -> Result<()> {
-    let mut slots = routing.dispatchers.lock();
+/// Passes a request to the dispatcher of a queue's partition, and starts the dispatcher if necessary. A `request` of `None` only wakes or starts it. A count for an idle queue gets its response without a dispatcher, where that is possible.
+fn send_to_dispatcher(
+    queue_manager: &Arc<QueueManager>,
+    key @ (topic, queue_id, partition_index): DispatcherKey,
+    request: DispatcherMessage,
+) -> Result<()> {
+    let mut slots = queue_manager.dispatchers.lock();
     // Under the lock, so that the count after a seal includes each consumer that has passed here.
     if matches!(request, Some((QueueRequest::Attach(_), _)))
-        && routing.led_partition(topic, number)?.is_sealed()
+        && queue_manager.leader_partition(topic, partition_index)?.is_sealed()
     {
         return Err(unavailable("the queue is about to be deleted"));
     }
 
     let summary = match slots.get(&key) {
-        Some(Slot::Running(requests)) => {
+        Some(DispatcherSlot::Running(requests)) => {
             return requests.send(request).map_err(|_| unavailable("the node stops"));
         }
-        Some(Slot::Idle(summary)) => Some(summary.clone()),
+        Some(DispatcherSlot::Idle(summary)) => Some(summary.clone()),
         None => None,
     };
-    if let Some((QueueRequest::Activity, reply)) = request {
-        drop(reply.send(QueueReply::Active([0.0; 2], Vec::new())));
+    if let Some((QueueRequest::Activity, responder)) = request {
+        drop(responder.send(QueueReply::Active([0.0; 2], Vec::new())));
         return Ok(());
     }
 
-    let queue = routing.node().image().topology().queue_of(topic).filter(|it| it.id == id).cloned();
+    let queue = queue_manager
+        .node()
+        .image()
+        .topology()
+        .queue_of(topic)
+        .filter(|queue| queue.id == queue_id)
+        .cloned();
     let queue = queue.ok_or_else(|| unavailable("the leader does not know the queue"))?;
-    let partition = routing.led_partition(topic, number)?;
-    let summary = summary.filter(|it| it.epoch == partition.leader_epoch());
+    let partition = queue_manager.leader_partition(topic, partition_index)?;
+    let summary = summary.filter(|summary| summary.epoch == partition.leader_epoch());
 
     // A queue on an existing topic has to store where it begins, so that it can count what is deleted from there on.
     let has_new_topic =
-        queue.owns_topic && routing.node().image().topology().queue_starts(topic).is_none();
+        queue.owns_topic && queue_manager.node().image().topology().queue_starts(topic).is_none();
     let may_stay_idle = !needs_running_dispatcher(&queue)
         && (has_new_topic || queue.rules.is_stream() || summary.is_some());
-    match (request, idle_depth(routing, &partition, summary.as_ref())) {
-        (Some((QueueRequest::Count { .. }, reply)), Some(ready)) if may_stay_idle => {
-            drop(reply.send(QueueReply::Counted(Depth { ready, ..Depth::default() })));
+    match (request, idle_ready_count(queue_manager, &partition, summary.as_ref())) {
+        (Some((QueueRequest::Count { .. }, responder)), Some(ready)) if may_stay_idle => {
+            drop(responder.send(QueueReply::Counted(Depth { ready, ..Depth::default() })));
         }
         (request, _) => {
             let (requests, inbox) = mpsc::unbounded_channel();
             let _ = requests.send(request);
-            slots.insert(key, Slot::Running(requests));
-            routing.remote.spawn(run(routing.clone(), key, queue, partition, summary, inbox));
+            slots.insert(key, DispatcherSlot::Running(requests));
+            queue_manager.internal_client.spawn(run_dispatcher(
+                queue_manager.clone(),
+                key,
+                queue,
+                partition,
+                summary,
+                inbox,
+            ));
         }
     }
     Ok(())
 }
 
-/// Starts the dispatchers that have work of their own, and wakes those whose queue is gone. With `wakes_all`, a node has
-/// come or gone, or a policy has changed.
-fn review(routing: &Arc<Routing>, image: &Image, wakes_all: bool) {
-    let now_ms = routing.remote.now_ms();
-    let mut due = Vec::new();
-    let mut slots = routing.dispatchers.lock();
-    slots.retain(|key @ (topic, id, _), slot| {
-        let exists = image.topology().queue_of(*topic).is_some_and(|it| it.id == *id);
+/// Goes through this node's dispatchers after a change of the metadata. Wakes the running ones in `wake_scope`, and forgets the idle ones whose queue is gone. Starts those that have work without a request: an expired message, or a queue with TTLs, limits or dead letters.
+fn start_and_wake_dispatchers(
+    queue_manager: &Arc<QueueManager>,
+    image: &Image,
+    wake_scope: WakeScope,
+) {
+    let now_ms = queue_manager.internal_client.now_ms();
+    let mut to_start = Vec::new();
+    let mut slots = queue_manager.dispatchers.lock();
+    slots.retain(|key @ (topic, queue_id, _), slot| {
+        let exists = image.topology().queue_of(*topic).is_some_and(|queue| queue.id == *queue_id);
         match slot {
-            Slot::Running(requests) if wakes_all || !exists => drop(requests.send(None)),
-            Slot::Running(_) => {}
-            Slot::Idle(summary) if summary.expires_ms.is_some_and(|it| it <= now_ms) => {
+            DispatcherSlot::Running(requests) if wake_scope == WakeScope::All || !exists => {
+                drop(requests.send(None));
+            }
+            DispatcherSlot::Running(_) => {}
+            DispatcherSlot::Idle(summary) if summary.expires_ms.is_some_and(|ms| ms <= now_ms) => {
+                // The summary's count is out of date from now on, which this end offset shows.
                 summary.end = Offset::MAX;
                 summary.expires_ms = None;
-                due.push(*key);
+                to_start.push(*key);
             }
-            Slot::Idle(_) => return exists,
+            DispatcherSlot::Idle(_) => return exists,
         }
         true
     });
 
-    for queue in image.topology().queues().filter(|it| needs_running_dispatcher(it)) {
-        let partitions =
-            (0..).zip(image.topic_by_id(queue.topic).into_iter().flat_map(|it| &it.partitions));
-        let led = partitions
-            .filter(|(_, partition)| partition.leader == Some(routing.node().id))
-            .map(|(number, _)| (queue.topic, queue.id, number));
-        due.extend(led.filter(|it| !matches!(slots.get(it), Some(Slot::Running(_)))));
+    for queue in image.topology().queues().filter(|queue| needs_running_dispatcher(queue)) {
+        let partitions = (0..)
+            .zip(image.topic_by_id(queue.topic).into_iter().flat_map(|topic| &topic.partitions));
+        let leader_keys = partitions
+            .filter(|(_, partition)| partition.leader == Some(queue_manager.node().id))
+            .map(|(partition_index, _)| (queue.topic, queue.id, partition_index));
+        to_start.extend(
+            leader_keys.filter(|key| !matches!(slots.get(key), Some(DispatcherSlot::Running(_)))),
+        );
     }
 
     drop(slots);
-    for key in due {
-        drop(send(routing, key, None));
+    for key in to_start {
+        drop(send_to_dispatcher(queue_manager, key, None));
     }
 }
 
-/// How many messages wait in a partition, if that is known without a dispatcher.
-fn idle_depth(
-    routing: &Routing,
+/// Returns how many messages wait in a partition, if that is known without a dispatcher: because the closed log is empty, or because the `summary` of the last dispatcher is still valid.
+fn idle_ready_count(
+    queue_manager: &QueueManager,
     partition: &Partition,
     summary: Option<&IdleSummary>,
 ) -> Option<i64> {
     if partition.at_rest().is_some_and(|(start, end)| start == end) {
         return Some(0);
     }
-    let is_valid = |it: &&IdleSummary| {
-        it.end == partition.high_watermark()
-            && (it.ready == 0 || partition.log_start() <= it.start)
-            && it.expires_ms.is_none_or(|it| it > routing.remote.now_ms())
+    let is_valid = |summary: &&IdleSummary| {
+        summary.end == partition.high_watermark()
+            && (summary.ready == 0 || partition.log_start() <= summary.start)
+            && summary.expires_ms.is_none_or(|ms| ms > queue_manager.internal_client.now_ms())
     };
-    summary.filter(is_valid).map(|it| it.ready.min(it.end - partition.log_start()).max(0))
+    summary
+        .filter(is_valid)
+        .map(|summary| summary.ready.min(summary.end - partition.log_start()).max(0))
 }

@@ -10,19 +10,19 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::rpc::{QueueReply, QueueRequest};
 
-/// A request with the channel for its answer. `None` asks the dispatcher to look at the metadata again.
-pub(crate) type Request = Option<(QueueRequest, Reply)>;
+/// A request with the channel for its response. `None` asks the dispatcher to look at the metadata again.
+pub(crate) type DispatcherMessage = Option<(QueueRequest, Responder)>;
 /// The caller of a request.
-pub(crate) struct Reply {
+pub(crate) struct Responder {
     pub sender: oneshot::Sender<QueueReply>,
     /// The dispatcher checks this in the step in which it drops messages.
     pub validity: gateway::link::Validity,
 }
 
-impl Reply {
-    /// Answers the caller. Returns the answer if the caller has left.
-    pub(crate) fn send(self, answer: QueueReply) -> Result<(), QueueReply> {
-        self.sender.send(answer)
+impl Responder {
+    /// Sends the response. Returns it as the error if the caller has left.
+    pub(crate) fn send(self, response: QueueReply) -> Result<(), QueueReply> {
+        self.sender.send(response)
     }
 
     /// Whether the caller has left.
@@ -32,69 +32,76 @@ impl Reply {
 }
 
 /// Identifies a dispatcher: the topic id, the queue id and the partition.
-pub(crate) type Key = (TopicId, u64, i32);
+pub(crate) type DispatcherKey = (TopicId, u64, i32);
 
 #[derive(Default)]
-pub(crate) struct Dispatchers(Mutex<HashMap<Key, Slot>>);
+pub(crate) struct Dispatchers(Mutex<HashMap<DispatcherKey, DispatcherSlot>>);
 
-pub(crate) enum Slot {
-    Running(mpsc::UnboundedSender<Request>),
+pub(crate) enum DispatcherSlot {
+    Running(mpsc::UnboundedSender<DispatcherMessage>),
     Idle(IdleSummary),
 }
 
 /// What a dispatcher knew when it ended.
 #[derive(Clone)]
 pub(crate) struct IdleSummary {
+    #[deprecated = "RN:pub:1856351:epoch:leader_epoch"]
     pub epoch: LeaderEpoch,
     /// The high watermark.
+    #[deprecated = "RN:pub:6849074:end:high_watermark"]
     pub end: Offset,
+    #[deprecated = "RN:pub:4134491:ready:ready_count"]
     pub ready: i64,
     /// The first offset that is not done.
+    #[deprecated = "RN:pub:271720:start:first_unfinished_offset"]
     pub start: Offset,
     /// When the first message expires.
     pub expires_ms: Option<i64>,
-    /// The tally saves the next dispatcher from reading the backlog again.
+    /// These save the next dispatcher from reading the backlog again.
+    #[deprecated = "RN:pub:1149926:tally:backlog_counts"]
     pub tally: Option<Box<BacklogCounts>>,
 }
 
-/// The counts of a backlog. They stay valid as long as the progress of each priority ends at `ends`.
+/// The counts of a backlog. They stay valid as long as the progress of each priority ends at `progress_ends`.
 #[derive(Clone)]
 pub(crate) struct BacklogCounts {
     /// The end of each priority's progress.
+    #[deprecated = "RN:pub:1857196:ends:progress_ends"]
     pub ends: Vec<Offset>,
     /// The records and the bytes of each priority from there on.
+    #[deprecated = "RN:pub:326757:sums:count_and_bytes_by_level"]
     pub sums: Vec<(i64, i64)>,
     /// The records are counted up to this offset.
+    #[deprecated = "RN:pub:9347023:end:counted_end"]
     pub end: Offset,
 }
 
 impl Dispatchers {
-    pub(crate) fn lock(&self) -> MutexGuard<'_, HashMap<Key, Slot>> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, HashMap<DispatcherKey, DispatcherSlot>> {
         self.0.lock()
     }
 
-    pub(crate) fn remove(&self, key: Key) {
+    pub(crate) fn remove(&self, key: DispatcherKey) {
         self.0.lock().remove(&key);
     }
 
-    /// Replaces a running dispatcher with its summary, unless a request has arrived. Returns whether it did. `has_no_request` is called
-    /// under the lock, so that no request is lost.
+    /// Replaces a running dispatcher with its summary, unless a request has arrived for it. Returns whether it did, and the dispatcher may end. `has_no_request` is called under the lock, so that no request is lost.
     pub(crate) fn mark_idle(
         &self,
-        key: Key,
+        key: DispatcherKey,
         summary: IdleSummary,
         has_no_request: impl FnOnce() -> bool,
     ) -> bool {
         let mut slots = self.0.lock();
-        has_no_request() && slots.insert(key, Slot::Idle(summary)).is_some()
+        has_no_request() && slots.insert(key, DispatcherSlot::Idle(summary)).is_some()
     }
 }
 
 /// Whether the queue needs a running dispatcher even without requests: for expiry, limits, dead letters or auto-delete.
 pub(crate) fn needs_running_dispatcher(queue: &Queue) -> bool {
-    let rules = &queue.rules;
-    rules.message_ttl_ms.or(rules.expires_ms).is_some()
-        || rules.is_limited()
-        || rules.dead_letter_exchange.is_some()
+    let queue_arguments = &queue.rules;
+    queue_arguments.message_ttl_ms.or(queue_arguments.expires_ms).is_some()
+        || queue_arguments.is_limited()
+        || queue_arguments.dead_letter_exchange.is_some()
         || queue.was_consumed
 }

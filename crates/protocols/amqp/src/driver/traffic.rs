@@ -13,11 +13,11 @@ use serde::{Deserialize, Serialize};
 
 /// A rate is the average over at least this time.
 const RATE_PERIOD: Duration = Duration::from_secs(5);
-const EVENTS: usize = Event::Acknowledged as usize + 1;
+const EVENT_COUNT: usize = MessageEvent::Acknowledged as usize + 1;
 
-/// What is counted. [`Totals`] are encoded by position, so a new event needs a new request between nodes.
+/// What is counted. [`MessageStats`] are encoded by position, so a new event needs a new request between nodes.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Event {
+pub(crate) enum MessageEvent {
     Published,
     /// An exchange has passed a message on to a queue.
     Routed,
@@ -37,8 +37,8 @@ pub(crate) enum Event {
 
 /// A virtual host, a queue or an exchange whose events are counted.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Subject {
-    Host(Arc<str>),
+pub(crate) enum StatsSubject {
+    Vhost(Arc<str>),
     /// The virtual host and the id of a queue.
     Queue(Arc<str>, u64),
     Exchange(Name),
@@ -46,153 +46,162 @@ pub(crate) enum Subject {
 
 /// The counts of one subject, and their rates.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Totals {
-    counts: [u64; EVENTS],
-    rates: [f32; EVENTS],
+pub(crate) struct MessageStats {
+    counts: [u64; EVENT_COUNT],
+    rates: [f32; EVENT_COUNT],
 }
 
 #[derive(Default)]
-struct Counters {
-    counts: [AtomicU64; EVENTS],
-    sample: Mutex<Totals>,
+struct EventCounters {
+    counts: [AtomicU64; EVENT_COUNT],
+    last_sample: Mutex<MessageStats>,
 }
 
 /// The counts of one virtual host. A queue or an exchange has none until a client uses it.
 #[derive(Default)]
-pub(crate) struct HostTraffic {
-    all: Counters,
-    queues: RwLock<BTreeMap<u64, Box<Counters>>>,
-    exchanges: RwLock<BTreeMap<Arc<str>, Box<Counters>>>,
+pub(crate) struct VhostTraffic {
+    total: EventCounters,
+    queues: RwLock<BTreeMap<u64, Box<EventCounters>>>,
+    exchanges: RwLock<BTreeMap<Arc<str>, Box<EventCounters>>>,
 }
 
 /// The counts of all virtual hosts.
 #[derive(Default)]
 pub(crate) struct Traffic {
-    hosts: Mutex<BTreeMap<Arc<str>, Arc<HostTraffic>>>,
+    vhosts: Mutex<BTreeMap<Arc<str>, Arc<VhostTraffic>>>,
     sampled_at: Mutex<Duration>,
 }
 
-impl Totals {
+impl MessageStats {
     #[cfg(all(feature = "amqp", feature = "http"))]
-    pub(crate) fn count(&self, event: Event) -> u64 {
+    pub(crate) fn count(&self, event: MessageEvent) -> u64 {
         self.counts[event as usize]
     }
 
     #[cfg(all(feature = "amqp", feature = "http"))]
-    pub(crate) fn rate(&self, event: Event) -> f64 {
+    pub(crate) fn rate(&self, event: MessageEvent) -> f64 {
         self.rates[event as usize].into()
     }
 
-    pub(crate) fn add(&mut self, other: &Totals) {
-        for event in 0..EVENTS {
+    pub(crate) fn add(&mut self, other: &MessageStats) {
+        for event in 0..EVENT_COUNT {
             self.counts[event] += other.counts[event];
             self.rates[event] += other.rates[event];
         }
     }
 }
 
-impl Counters {
-    fn add(&self, event: Event, count: u64) {
+impl EventCounters {
+    fn add(&self, event: MessageEvent, count: u64) {
         self.counts[event as usize].fetch_add(count, Relaxed);
     }
 
-    fn totals(&self) -> Totals {
+    fn snapshot(&self) -> MessageStats {
         let counts = self.counts.each_ref().map(|count| count.load(Relaxed));
-        Totals { counts, rates: self.sample.lock().rates }
+        MessageStats { counts, rates: self.last_sample.lock().rates }
     }
 
-    fn sample(&self, seconds: f32) {
-        let mut sample = self.sample.lock();
-        for event in 0..EVENTS {
+    /// Computes the rate of each event over the `seconds` since the last call.
+    fn update_rates(&self, seconds: f32) {
+        let mut last_sample = self.last_sample.lock();
+        for event in 0..EVENT_COUNT {
             let count = self.counts[event].load(Relaxed);
-            sample.rates[event] = (count - sample.counts[event]) as f32 / seconds;
-            sample.counts[event] = count;
+            last_sample.rates[event] = (count - last_sample.counts[event]) as f32 / seconds;
+            last_sample.counts[event] = count;
         }
     }
 }
 
 /// Adds to a counter of `key`. It takes the write lock only for a key that has no counters yet.
-fn add_to<K: Ord + Clone>(
-    all: &RwLock<BTreeMap<K, Box<Counters>>>,
+fn add_to_counter<K: Ord + Clone>(
+    counters_by_key: &RwLock<BTreeMap<K, Box<EventCounters>>>,
     key: &K,
-    event: Event,
+    event: MessageEvent,
     count: u64,
 ) {
-    let is_known = all.read().get(key).map(|counters| counters.add(event, count)).is_some();
-    if !is_known {
-        all.write().entry(key.clone()).or_default().add(event, count);
+    let has_counters =
+        counters_by_key.read().get(key).map(|counters| counters.add(event, count)).is_some();
+    if !has_counters {
+        counters_by_key.write().entry(key.clone()).or_default().add(event, count);
     }
 }
 
-impl HostTraffic {
+impl VhostTraffic {
     /// Counts for the virtual host alone.
-    pub(crate) fn count(&self, event: Event, count: u64) {
-        self.all.add(event, count);
+    pub(crate) fn count(&self, event: MessageEvent, count: u64) {
+        self.total.add(event, count);
     }
 
     /// Counts for a queue, and for its virtual host.
-    pub(crate) fn count_for(&self, queue: Option<&Queue>, event: Event, count: u64) {
-        self.all.add(event, count);
+    pub(crate) fn count_for_queue(&self, queue: Option<&Queue>, event: MessageEvent, count: u64) {
+        self.total.add(event, count);
         if let Some(queue) = queue {
-            add_to(&self.queues, &queue.id, event, count);
+            add_to_counter(&self.queues, &queue.id, event, count);
         }
     }
 
-    /// Counts one message that a client has sent to an exchange.
-    pub(crate) fn count_message(&self, exchange: &Exchange, queues: &[&Arc<Queue>]) {
-        self.all.add(Event::Published, 1);
-        add_to(&self.exchanges, &exchange.name.local, Event::Published, 1);
-        add_to(&self.exchanges, &exchange.name.local, Event::Routed, queues.len() as u64);
+    /// Counts one message that a client has published to an exchange, and that was routed to `queues`.
+    pub(crate) fn count_published(&self, exchange: &Exchange, queues: &[&Arc<Queue>]) {
+        self.total.add(MessageEvent::Published, 1);
+        add_to_counter(&self.exchanges, &exchange.name.local, MessageEvent::Published, 1);
+        add_to_counter(
+            &self.exchanges,
+            &exchange.name.local,
+            MessageEvent::Routed,
+            queues.len() as u64,
+        );
         for queue in queues {
-            add_to(&self.queues, &queue.id, Event::Published, 1);
+            add_to_counter(&self.queues, &queue.id, MessageEvent::Published, 1);
         }
     }
 
-    /// Computes the rates over the last `seconds`, and forgets deleted queues and exchanges. The metadata is read after taking each lock,
-    /// so it includes every queue and exchange that was counted.
-    fn sample(&self, node: &Node, host: &str, seconds: f32) {
-        self.all.sample(seconds);
+    /// Computes the message rates of a virtual host over the last `seconds`, and drops the counters of deleted queues and exchanges. The metadata is read after taking each lock, so it includes every queue and exchange that was counted.
+    fn update_rates(&self, node: &Node, vhost: &str, seconds: f32) {
+        self.total.update_rates(seconds);
 
         let mut exchanges = self.exchanges.write();
         let image = node.image();
-        exchanges.retain(|name, _| image.topology().exchange(host, name).is_some());
-        exchanges.values().for_each(|counters| counters.sample(seconds));
+        exchanges.retain(|name, _| image.topology().exchange(vhost, name).is_some());
+        exchanges.values().for_each(|counters| counters.update_rates(seconds));
         drop(exchanges);
 
         let mut queues = self.queues.write();
         let image = node.image();
-        let mut before = std::mem::take(&mut *queues);
-        for queue in image.topology().queues_in(host) {
-            if before.is_empty() {
+        let mut old_queues = std::mem::take(&mut *queues);
+        for queue in image.topology().queues_in(vhost) {
+            if old_queues.is_empty() {
                 break;
             }
-            queues.extend(before.remove_entry(&queue.id));
+            queues.extend(old_queues.remove_entry(&queue.id));
         }
-        queues.values().for_each(|counters| counters.sample(seconds));
+        queues.values().for_each(|counters| counters.update_rates(seconds));
     }
 }
 
 impl Traffic {
-    pub(crate) fn of_host(&self, host: &Arc<str>) -> Arc<HostTraffic> {
-        self.hosts.lock().entry(host.clone()).or_default().clone()
+    pub(crate) fn for_vhost(&self, vhost: &Arc<str>) -> Arc<VhostTraffic> {
+        self.vhosts.lock().entry(vhost.clone()).or_default().clone()
     }
 
-    /// This node's counts and rates for a subject. `None` if nothing was counted for it.
-    pub(crate) fn totals(&self, subject: &Subject) -> Option<Totals> {
-        let (Subject::Host(host) | Subject::Queue(host, _) | Subject::Exchange(Name { host, .. })) =
-            subject;
-        let traffic = self.hosts.lock().get(host)?.clone();
+    /// Returns this node's message counts and rates for a virtual host, a queue or an exchange. `None` if nothing was counted for it.
+    pub(crate) fn stats_of(&self, subject: &StatsSubject) -> Option<MessageStats> {
+        let (StatsSubject::Vhost(vhost)
+        | StatsSubject::Queue(vhost, _)
+        | StatsSubject::Exchange(Name { host: vhost, .. })) = subject;
+        let traffic = self.vhosts.lock().get(vhost)?.clone();
         match subject {
-            Subject::Host(_) => Some(traffic.all.totals()),
-            Subject::Queue(_, id) => traffic.queues.read().get(id).map(|it| it.totals()),
-            Subject::Exchange(name) => {
-                traffic.exchanges.read().get(&name.local).map(|it| it.totals())
+            StatsSubject::Vhost(_) => Some(traffic.total.snapshot()),
+            StatsSubject::Queue(_, id) => {
+                traffic.queues.read().get(id).map(|counters| counters.snapshot())
+            }
+            StatsSubject::Exchange(name) => {
+                traffic.exchanges.read().get(&name.local).map(|counters| counters.snapshot())
             }
         }
     }
 
-    /// Renews the rates, if that is due.
-    pub(crate) fn sample(&self, node: &Node, now: Duration) {
+    /// Recomputes all message rates if their period has passed, and drops the counters of deleted virtual hosts.
+    pub(crate) fn update_rates(&self, node: &Node, now: Duration) {
         let mut sampled_at = self.sampled_at.lock();
         let period = now.saturating_sub(*sampled_at);
         if period < RATE_PERIOD {
@@ -200,14 +209,14 @@ impl Traffic {
         }
         *sampled_at = now;
 
-        let hosts = {
-            let mut hosts = self.hosts.lock();
+        let vhosts = {
+            let mut vhosts = self.vhosts.lock();
             let image = node.image();
-            hosts.retain(|host, _| image.topology().has_host(host));
-            hosts.clone()
+            vhosts.retain(|vhost, _| image.topology().has_host(vhost));
+            vhosts.clone()
         };
-        for (host, traffic) in hosts {
-            traffic.sample(node, &host, period.as_secs_f32());
+        for (vhost, traffic) in vhosts {
+            traffic.update_rates(node, &vhost, period.as_secs_f32());
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The health checks. Except for `alarms` and `node-is-quorum-critical`, each is about the node that answers.
+//! The health checks. Except for `alarms` and `node-is-quorum-critical`, each is about the node that responds.
 
 use axum::http::StatusCode;
 use axum::response::Response;
@@ -7,7 +7,7 @@ use http::error::{Result, invalid};
 use insight::health;
 use serde_json::{Value as Json, json};
 
-use super::request::{Request, ok, unknown};
+use super::request::{ManagementRequest, json_ok, unknown_route};
 use crate::naming::node_name;
 
 const DAY_MS: i64 = 86_400_000;
@@ -16,7 +16,7 @@ const DAY_MS: i64 = 86_400_000;
 struct CheckResult {
     /// Why it fails.
     reasons: Vec<String>,
-    /// Further fields of the answer.
+    /// Further fields of the response.
     fields: Json,
 }
 
@@ -27,9 +27,9 @@ impl From<Vec<String>> for CheckResult {
 }
 
 /// Normalizes the name of a protocol, because RabbitMQ accepts several names for each.
-fn protocol_named(name: &str) -> String {
+fn normalize_protocol(name: &str) -> String {
     let name = name.trim().to_lowercase();
-    let usual = match &*name {
+    let canonical = match &*name {
         "amqp091" | "amqp0.9.1" | "amqp0-9-1" | "amqp0_9_1" | "amqp10" | "amqp1.0" | "amqp1-0"
         | "amqp1_0" => "amqp",
         "amqps" | "amqp/tls" | "amqp+tls" | "amqp+ssl" => "amqp/ssl",
@@ -37,21 +37,23 @@ fn protocol_named(name: &str) -> String {
         "http_api" | "management" | "management_ui" | "ui" => "http",
         other => other,
     };
-    usual.to_owned()
+    canonical.to_owned()
 }
 
-impl Request {
-    /// Runs the health check that `path` names. A failure is answered with status 503 and its reasons.
-    pub(super) async fn check(&self, path: &[&str]) -> Result<Response> {
+impl ManagementRequest {
+    /// Runs the RabbitMQ health check that `path` names. A failure gets status 503 with its reasons. Every check also fails while this node cannot serve clients.
+    pub(super) async fn run_health_check(&self, path: &[&str]) -> Result<Response> {
         let agent = &self.agent;
         let CheckResult { mut reasons, mut fields } = match path {
             ["alarms"] if agent.may(Action::Describe, Resource::CLUSTER) => {
-                let mut reasons = self.alarms(None).await;
+                let mut reasons = self.active_alarms(None).await;
                 reasons.extend(health::critical(agent).await?.iter().map(ToString::to_string));
                 reasons.into()
             }
-            ["alarms"] => self.alarms(None).await.into(),
-            ["local-alarms"] => self.alarms(Some(&node_name(agent.gateway().node()))).await.into(),
+            ["alarms"] => self.active_alarms(None).await.into(),
+            ["local-alarms"] => {
+                self.active_alarms(Some(&node_name(agent.gateway().node()))).await.into()
+            }
             ["virtual-hosts" | "is-in-service" | "ready-to-serve-clients"]
             | ["metadata-store", "initialized"]
             | ["metadata-store", "initialized", "with-data"] => Vec::new().into(),
@@ -59,74 +61,97 @@ impl Request {
             ["node-is-quorum-critical"] if agent.gateway().image().brokers().count() == 1 => {
                 Vec::new().into()
             }
-            ["node-is-quorum-critical"] => health::can_stop(agent, None).await?.1.into(),
-            ["below-node-connection-limit"] => self.check_connections().into(),
+            ["node-is-quorum-critical"] => {
+                let (_, objections) = health::can_stop(agent, None).await?;
+                objections.into()
+            }
+            ["below-node-connection-limit"] => self.check_connection_limit().into(),
             ["port-listener", port] => self.check_port(port)?,
             ["protocol-listener", names] => self.check_protocols(names),
             ["certificate-expiration", count, unit] => self.check_certificates(count, unit)?.into(),
-            _ => return Err(unknown("GET", &[&["health", "checks"], path].concat())),
+            _ => return Err(unknown_route("GET", &[&["health", "checks"], path].concat())),
         };
         reasons.extend(agent.gateway().obstacle().map(str::to_owned));
 
         if reasons.is_empty() {
             fields["status"] = json!("ok");
-            return Ok(ok(fields));
+            return Ok(json_ok(fields));
         }
         fields["status"] = json!("failed");
         fields["reason"] = json!(reasons.join(" "));
         Ok(http::response::json(StatusCode::SERVICE_UNAVAILABLE, &fields))
     }
 
-    /// The alarms of one node, or of all.
-    async fn alarms(&self, name: Option<&str>) -> Vec<String> {
+    /// Returns a sentence for each disk or memory alarm of the node `name`, or (with `None`) of all nodes.
+    async fn active_alarms(&self, name: Option<&str>) -> Vec<String> {
         let mut reasons = Vec::new();
-        for node in self.described_nodes().await {
-            let alarmed_node = node["name"].as_str().unwrap_or_default();
-            for (alarm, what) in [("disk_free_alarm", "disk space"), ("mem_alarm", "memory")] {
-                if node[alarm] == true && name.is_none_or(|name| name == alarmed_node) {
-                    reasons.push(format!("The node {alarmed_node} is low on {what}."));
+        for node in self.nodes_as_json().await {
+            let node_name = node["name"].as_str().unwrap_or_default();
+            for (alarm, resource) in [("disk_free_alarm", "disk space"), ("mem_alarm", "memory")] {
+                if node[alarm] == true && name.is_none_or(|name| name == node_name) {
+                    reasons.push(format!("The node {node_name} is low on {resource}."));
                 }
             }
         }
         reasons
     }
 
-    fn check_connections(&self) -> Vec<String> {
+    /// Returns a reason if this node has reached its limit of AMQP connections.
+    fn check_connection_limit(&self) -> Vec<String> {
         let gateway = self.agent.gateway();
-        let open = gateway.connections().totals().get("amqp").map_or(0, |it| it.open);
+        let open_count = gateway.connections().totals().get("amqp").map_or(0, |counts| counts.open);
         let files_max = monitor::process::open_files_max(gateway.env()).unwrap_or(usize::MAX);
-        let (max, limit) = listeners::Limits::of_queue_clients(&gateway.config(), files_max).total;
-        Vec::from_iter((open >= max).then(|| format!("The connections have reached {limit}.")))
+        let (max, limit_name) =
+            listeners::Limits::of_queue_clients(&gateway.config(), files_max).total;
+        Vec::from_iter(
+            (open_count >= max).then(|| format!("The connections have reached {limit_name}.")),
+        )
     }
 
     /// The health check that passes if this node listens on `port`.
     fn check_port(&self, port: &str) -> Result<CheckResult> {
         let port: u16 = port.parse().map_err(|_| invalid("Invalid port"))?;
-        let open =
-            Vec::from_iter(self.agent.routing.ports.lock().iter().map(|it| it.address.port()));
-        if open.contains(&port) {
+        let open_ports = Vec::from_iter(
+            self.agent
+                .queue_manager
+                .listeners
+                .lock()
+                .iter()
+                .map(|listener| listener.address.port()),
+        );
+        if open_ports.contains(&port) {
             return Ok(CheckResult { reasons: Vec::new(), fields: json!({ "port": port }) });
         }
 
         Ok(CheckResult {
             reasons: vec!["No active listener".to_owned()],
-            fields: json!({ "missing": port, "ports": open }),
+            fields: json!({ "missing": port, "ports": open_ports }),
         })
     }
 
     /// The health check that passes if this node has a listener for each protocol in `names`, which commas separate.
     fn check_protocols(&self, names: &str) -> CheckResult {
-        let wanted = Vec::from_iter(names.split(',').map(protocol_named));
-        let open =
-            Vec::from_iter(self.agent.routing.ports.lock().iter().map(|it| it.protocol.clone()));
-        let missing = Vec::from_iter(wanted.iter().filter(|it| !open.contains(it)));
+        let requested = Vec::from_iter(names.split(',').map(normalize_protocol));
+        let open_protocols = Vec::from_iter(
+            self.agent
+                .queue_manager
+                .listeners
+                .lock()
+                .iter()
+                .map(|listener| listener.protocol.clone()),
+        );
+        let missing =
+            Vec::from_iter(requested.iter().filter(|protocol| !open_protocols.contains(protocol)));
         if missing.is_empty() {
-            return CheckResult { reasons: Vec::new(), fields: json!({ "protocols": open }) };
+            return CheckResult {
+                reasons: Vec::new(),
+                fields: json!({ "protocols": open_protocols }),
+            };
         }
 
         CheckResult {
             reasons: vec!["No active listener".to_owned()],
-            fields: json!({ "missing": missing, "protocols": open }),
+            fields: json!({ "missing": missing, "protocols": open_protocols }),
         }
     }
 
@@ -143,7 +168,11 @@ impl Request {
 
         let gateway = self.agent.gateway();
         let until_ms = gateway.env().clock.wall_ms() + i64::from(count) * days * DAY_MS;
-        let expires = gateway.guard().certificates().iter().any(|it| it.expires_ms <= until_ms);
+        let expires = gateway
+            .guard()
+            .certificates()
+            .iter()
+            .any(|certificate| certificate.expires_ms <= until_ms);
         Ok(Vec::from_iter(expires.then(|| "Certificates expiring".to_owned())))
     }
 }

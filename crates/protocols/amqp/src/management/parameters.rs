@@ -7,11 +7,13 @@ use broker::topology::naming::escaped_host;
 use http::error::{Result, invalid};
 use serde_json::json;
 
-use super::request::{Request, done, missing, ok, unknown};
-use crate::admin::definitions::read;
+use super::request::{
+    ManagementRequest, created_or_no_content, json_ok, no_content, not_found, unknown_route,
+};
+use crate::admin::definitions::parse_definition;
 use crate::admin::parameters::{LimitScope, TopicPermissionDefinition};
 
-impl Request {
+impl ManagementRequest {
     /// Lists, sets or deletes the limits of virtual hosts or of users. `path` is what follows `vhost-limits` or `user-limits`.
     pub(super) async fn serve_limits(
         &self,
@@ -22,40 +24,46 @@ impl Request {
         let agent = &self.agent;
         let name = path.first().copied();
         match (scope, name) {
-            (LimitScope::Host, _) => agent.require_host(name)?,
+            (LimitScope::Vhost, _) => agent.require_vhost_exists(name)?,
             (LimitScope::User, None) => {}
             (LimitScope::User, Some(user)) => {
+                // A user may see its own limits.
                 if user != agent.caller().name() {
                     agent.require(Action::Alter, Resource::CLUSTER)?;
                 }
-                if !self.knows_user(user) {
-                    return Err(if method == "PUT" { invalid("no_such_user") } else { missing() });
+                if !self.user_exists(user) {
+                    return Err(if method == "PUT" {
+                        invalid("no_such_user")
+                    } else {
+                        not_found()
+                    });
                 }
             }
         }
 
         let parameter = match (method, path) {
             ("GET", [] | [_]) => {
-                let hosts = agent.hosts();
-                let mut all = agent.limits(scope);
-                let sees_users = agent.may(Action::Alter, Resource::CLUSTER);
-                all.retain(|owner, _| match scope {
-                    LimitScope::Host => hosts.iter().any(|it| **it == **owner),
-                    LimitScope::User => sees_users || owner == agent.caller().name(),
+                let visible_vhosts = agent.hosts();
+                let mut limits_by_owner = agent.configured_limits(scope);
+                let can_see_all_users = agent.may(Action::Alter, Resource::CLUSTER);
+                limits_by_owner.retain(|owner, _| match scope {
+                    LimitScope::Vhost => visible_vhosts.iter().any(|name| **name == **owner),
+                    LimitScope::User => can_see_all_users || owner == agent.caller().name(),
                 });
-                all.retain(|owner, _| name.is_none_or(|name| owner == name));
+                limits_by_owner.retain(|owner, _| name.is_none_or(|name| owner == name));
 
-                let field = if scope == LimitScope::Host { "vhost" } else { "user" };
-                let entries =
-                    all.iter().map(|(owner, limits)| json!({ field: owner, "value": limits }));
-                return Ok(ok(Vec::from_iter(entries)));
+                let field = if scope == LimitScope::Vhost { "vhost" } else { "user" };
+                let entries = limits_by_owner
+                    .iter()
+                    .map(|(owner, limits)| json!({ field: owner, "value": limits }));
+                return Ok(json_ok(Vec::from_iter(entries)));
             }
-            ("PUT", [name, key]) => scope.parameter(name, key, &self.body["value"])?,
-            ("DELETE", [name, key]) => Parameter::Limit(scope.limit(name, key)?, None),
-            _ => return Err(unknown(method, path)),
+            ("PUT", [name, key]) => scope.parse_limit(name, key, &self.body["value"])?,
+            ("DELETE", [name, key]) => Parameter::Limit(scope.find_limit(name, key)?, None),
+            _ => return Err(unknown_route(method, path)),
         };
         agent.set_parameter(parameter).await?;
-        Ok(done(false))
+        Ok(no_content())
     }
 
     /// Lists, sets or deletes operator policies. `path` is what follows `operator-policies`.
@@ -65,20 +73,20 @@ impl Request {
         path: &[&str],
     ) -> Result<Response> {
         let agent = &self.agent;
-        let all = agent.operator_policies(path.first().copied())?;
-        let named = all.iter().find(|it| path.get(1) == Some(&&*it.name));
+        let policies = agent.operator_policies(path.first().copied())?;
+        let named_policy = policies.iter().find(|policy| path.get(1) == Some(&&*policy.name));
         match (method, path) {
-            ("GET", [] | [_]) => Ok(self.show(json!(all))),
-            ("GET", [_, _]) => self.found(named),
-            ("PUT", [host, name]) => {
-                agent.set_operator_policy(&self.definition(host, name)?).await?;
-                Ok(done(named.is_none()))
+            ("GET", [] | [_]) => Ok(self.respond_with_columns(json!(policies))),
+            ("GET", [_, _]) => self.respond_or_not_found(named_policy),
+            ("PUT", [vhost, name]) => {
+                agent.set_operator_policy(&self.parse_body_as_definition(vhost, name)?).await?;
+                Ok(created_or_no_content(named_policy.is_none()))
             }
-            ("DELETE", [host, name]) => {
-                agent.delete_operator_policy(host, name).await?;
-                Ok(done(false))
+            ("DELETE", [vhost, name]) => {
+                agent.delete_operator_policy(vhost, name).await?;
+                Ok(no_content())
             }
-            _ => Err(unknown(method, path)),
+            _ => Err(unknown_route(method, path)),
         }
     }
 
@@ -88,71 +96,81 @@ impl Request {
         method: &str,
         path: &[&str],
     ) -> Result<Response> {
-        let mut found = self.agent.topic_permissions()?;
-        found.retain(|it| {
-            [&it.vhost, &it.user, &it.exchange].iter().zip(path).all(|(own, part)| own == part)
+        let mut matching = self.agent.topic_permissions()?;
+        // Keeps the permissions that match as many segments as the path has.
+        matching.retain(|permission| {
+            [&permission.vhost, &permission.user, &permission.exchange]
+                .iter()
+                .zip(path)
+                .all(|(field, segment)| field == segment)
         });
 
         match (method, path) {
-            ("GET", []) => Ok(self.show(json!(found))),
-            ("PUT", [host, user]) => {
-                self.require_host_and_user(host, user)?;
+            ("GET", []) => Ok(self.respond_with_columns(json!(matching))),
+            ("PUT", [vhost, user]) => {
+                self.require_vhost_and_user(vhost, user)?;
                 let mut body = self.body.clone();
-                body["vhost"] = json!(host);
+                body["vhost"] = json!(vhost);
                 body["user"] = json!(user);
-                let new: TopicPermissionDefinition = read(body)?;
-                if new.exchange.is_empty() {
+                let new_permission: TopicPermissionDefinition = parse_definition(body)?;
+                if new_permission.exchange.is_empty() {
                     return Err(invalid("A topic permission needs an exchange."));
                 }
 
-                self.agent.set_parameter(new.parameter()).await?;
-                Ok(done(found.is_empty()))
+                self.agent.set_parameter(new_permission.to_set_parameter()).await?;
+                Ok(created_or_no_content(matching.is_empty()))
             }
-            ("GET" | "DELETE", [_, _] | [_, _, _]) if found.is_empty() => Err(missing()),
-            ("GET", [_, _] | [_, _, _]) => Ok(self.show(json!(found))),
+            ("GET" | "DELETE", [_, _] | [_, _, _]) if matching.is_empty() => Err(not_found()),
+            ("GET", [_, _] | [_, _, _]) => Ok(self.respond_with_columns(json!(matching))),
             ("DELETE", [_, _] | [_, _, _]) => {
-                self.remove_topic_permissions(found).await.map(|()| done(false))
+                self.remove_topic_permissions(matching).await.map(|()| no_content())
             }
-            _ => Err(unknown(method, path)),
+            _ => Err(unknown_route(method, path)),
         }
     }
 
-    /// The topic permissions of the user or the virtual host `name`. `kind` says which: it is `users` or `vhosts`.
+    /// Returns the topic permissions of the user or the virtual host `name`. `collection` says which: it is `users` or `vhosts`.
     pub(super) fn topic_permissions_of(
         &self,
-        kind: &str,
+        collection: &str,
         name: &str,
     ) -> Result<Vec<TopicPermissionDefinition>> {
-        let mut all = self.agent.topic_permissions()?;
-        all.retain(|it| name == if kind == "users" { &it.user } else { &it.vhost });
-        Ok(all)
+        let mut permissions = self.agent.topic_permissions()?;
+        permissions.retain(|permission| {
+            name == if collection == "users" { &permission.user } else { &permission.vhost }
+        });
+        Ok(permissions)
     }
 
-    pub(super) fn show_topic_permissions(&self, kind: &str, name: &str) -> Result<Response> {
-        let all = self.topic_permissions_of(kind, name)?;
-        let exists = if kind == "users" {
-            self.knows_user(name)
+    /// Responds with the topic permissions of the user or the virtual host `name`, or with 404 if that does not exist. `collection` is `users` or `vhosts`.
+    pub(super) fn list_topic_permissions_of(
+        &self,
+        collection: &str,
+        name: &str,
+    ) -> Result<Response> {
+        let permissions = self.topic_permissions_of(collection, name)?;
+        let exists = if collection == "users" {
+            self.user_exists(name)
         } else {
-            self.agent.require_host(Some(name)).is_ok()
+            self.agent.require_vhost_exists(Some(name)).is_ok()
         };
-        self.found(exists.then_some(all))
+        self.respond_or_not_found(exists.then_some(permissions))
     }
 
     pub(super) async fn remove_topic_permissions(
         &self,
-        all: Vec<TopicPermissionDefinition>,
+        permissions: Vec<TopicPermissionDefinition>,
     ) -> Result<()> {
-        for permission in all {
-            self.agent.set_parameter(permission.removal()).await?;
+        for permission in permissions {
+            self.agent.set_parameter(permission.to_remove_parameter()).await?;
         }
         Ok(())
     }
 
-    /// Removes topic permissions of a deleted virtual host. A topic permission stays if it restricts
-    /// an ACL that would apply to a new virtual host of the same name.
+    /// Removes these RabbitMQ topic permissions of a deleted virtual host. A topic permission restricts routing keys. So it stays if its user would still have access to a new virtual host of the same name: through an ACL, or because the broker allows everything that no ACL covers.
     pub(super) async fn remove_unneeded_topic_permissions(
         &self,
-        mut all: Vec<TopicPermissionDefinition>,
+        mut permissions: Vec<TopicPermissionDefinition>,
     ) -> Result<()> {
         let gateway = self.agent.gateway();
         if gateway.config().security.allows_without_acl && !gateway.guard().is_open() {
@@ -162,16 +180,16 @@ impl Request {
         let policy = gateway.guard().policy();
         let is_needed = |permission: &TopicPermissionDefinition| {
             let principal = principal_of(&permission.user);
-            let host = escaped_host(&permission.vhost);
-            policy.acls().iter().any(|rule| {
-                rule.allows
-                    && matches!(rule.action, Action::All | Action::Read | Action::Write)
-                    && (rule.principal == principal || rule.principal == "User:*")
-                    && rule.amqp().is_none_or(|(rule_host, _)| rule_host == host)
+            let vhost = escaped_host(&permission.vhost);
+            policy.acls().iter().any(|acl| {
+                acl.allows
+                    && matches!(acl.action, Action::All | Action::Read | Action::Write)
+                    && (acl.principal == principal || acl.principal == "User:*")
+                    && acl.amqp().is_none_or(|(acl_vhost, _)| acl_vhost == vhost)
             })
         };
 
-        all.retain(|permission| !is_needed(permission));
-        self.remove_topic_permissions(all).await
+        permissions.retain(|permission| !is_needed(permission));
+        self.remove_topic_permissions(permissions).await
     }
 }

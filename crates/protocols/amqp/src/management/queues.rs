@@ -10,22 +10,24 @@ use futures_util::{StreamExt, stream};
 use http::error::{Code, Result};
 use serde_json::{Value as Json, json};
 
-use super::clients::add_channel;
-use super::request::{Request, done};
+use super::clients::add_channel_details;
+use super::request::{ManagementRequest, no_content};
 use crate::admin::LISTED_MAX;
 use crate::admin::activity::{ActiveConsumer, Activity};
-use crate::admin::definitions::arguments_of;
-use crate::driver::traffic::Subject;
+use crate::admin::definitions::table_to_json;
+use crate::driver::traffic::StatsSubject;
 use crate::naming::node_name;
+use crate::session::connection::DeleteConditions;
 
 /// A temporary JSON field with the id of a consumer's connection. It is removed when the connection is looked up.
-const CONNECTION: &str = "connection";
+const CONNECTION_ID_FIELD: &str = "connection";
 
-fn consumer(queue: &Queue, it: &ActiveConsumer) -> Json {
+/// Describes a consumer of `queue` in RabbitMQ's JSON.
+fn consumer_to_json(queue: &Queue, active_consumer: &ActiveConsumer) -> Json {
     let mut json = json!({
-        "consumer_tag": it.tag, "prefetch_count": it.prefetch.unwrap_or(0), "ack_required": it.acknowledges, "arguments": {},
+        "consumer_tag": active_consumer.tag, "prefetch_count": active_consumer.prefetch.unwrap_or(0), "ack_required": active_consumer.acknowledges, "arguments": {},
         "queue": { "name": *queue.declared.name.local, "vhost": *queue.declared.name.host },
-        "channel_details": { "user": it.user, "peer_host": it.address }, CONNECTION: it.connection,
+        "channel_details": { "user": active_consumer.user, "peer_host": active_consumer.address }, CONNECTION_ID_FIELD: active_consumer.connection,
     });
     // The leader does not tell which of several is the single active one.
     if !queue.rules.has_single_consumer {
@@ -34,92 +36,106 @@ fn consumer(queue: &Queue, it: &ActiveConsumer) -> Json {
     json
 }
 
-impl Request {
-    /// The queues that the caller may describe, in one virtual host or in all.
-    pub(super) fn shown_queues(&self, host: Option<&str>) -> Result<Vec<Arc<Queue>>> {
-        self.agent.require_host(host)?;
-        // This is an error and not an empty list, which an autoscaler would take as zero messages.
-        if host.is_some_and(|host| {
-            !self.agent.may_enter(host) || self.agent.hosts().iter().all(|it| **it != *host)
+impl ManagementRequest {
+    /// Returns the queues that the caller may describe, in one virtual host or (with `None`) in all.
+    pub(super) fn visible_queues(&self, vhost: Option<&str>) -> Result<Vec<Arc<Queue>>> {
+        self.agent.require_vhost_exists(vhost)?;
+        // A virtual host without access is an error and not an empty list, which an autoscaler would take as zero messages.
+        if vhost.is_some_and(|vhost| {
+            !self.agent.can_access_vhost(vhost)
+                || self.agent.hosts().iter().all(|name| **name != *vhost)
         }) {
             return Err(Code::Denied.says("Access refused."));
         }
 
         let image = self.agent.gateway().image();
-        let shown = image.topology().queues().filter(|it| {
-            let name = &it.declared.name;
-            host.is_none_or(|it| *it == *name.host)
-                && self.agent.sees_queue(&name.host, &name.local)
+        let visible = image.topology().queues().filter(|queue| {
+            let name = &queue.declared.name;
+            vhost.is_none_or(|requested| *requested == *name.host)
+                && self.agent.can_describe_queue(&name.host, &name.local)
         });
-        Ok(shown.cloned().collect())
+        Ok(visible.cloned().collect())
     }
 
     /// Describes queues in RabbitMQ's JSON, with their counts, message statistics and the channels of their consumers.
-    async fn describe(&self, queues: Vec<Arc<Queue>>) -> Vec<Json> {
-        let subjects = queues.iter().map(|it| Subject::Queue(it.declared.name.host.clone(), it.id));
+    async fn queues_with_details(&self, queues: Vec<Arc<Queue>>) -> Vec<Json> {
+        let subjects = queues
+            .iter()
+            .map(|queue| StatsSubject::Queue(queue.declared.name.host.clone(), queue.id));
         let subjects = Vec::from_iter(subjects);
 
-        let mut entries = self.count(queues).await;
-        self.add_statistics(&mut entries, &subjects).await;
-        self.add_channels(&mut entries).await;
+        let mut entries = self.queues_with_counts(queues).await;
+        self.add_message_stats(&mut entries, &subjects).await;
+        self.add_consumer_channels(&mut entries).await;
         entries
     }
 
-    /// Names the connection and the channel of each consumer.
-    async fn add_channels(&self, entries: &mut [Json]) {
-        let lists =
-            entries.iter_mut().filter_map(|it| it.get_mut("consumer_details")?.as_array_mut());
+    /// Adds the connection and the channel to each consumer in `entries`, which are queues in RabbitMQ's JSON.
+    async fn add_consumer_channels(&self, entries: &mut [Json]) {
+        let consumer_lists = entries
+            .iter_mut()
+            .filter_map(|entry| entry.get_mut("consumer_details")?.as_array_mut());
         let mut consumers = Vec::new();
-        for consumer in lists.flatten() {
-            let id = consumer.as_object_mut().and_then(|fields| fields.remove(CONNECTION));
-            if let Some(Json::String(id)) = id {
-                consumers.push((id, consumer));
+        for consumer in consumer_lists.flatten() {
+            let connection_id =
+                consumer.as_object_mut().and_then(|fields| fields.remove(CONNECTION_ID_FIELD));
+            if let Some(Json::String(connection_id)) = connection_id {
+                consumers.push((connection_id, consumer));
             }
         }
 
-        let clients =
-            self.clients(Some(consumers.iter().map(|(id, _)| id.clone()).collect())).await;
+        let clients = self
+            .visible_clients(Some(
+                consumers.iter().map(|(connection_id, _)| connection_id.clone()).collect(),
+            ))
+            .await;
         let by_id = HashMap::<_, _>::from_iter(clients.iter().map(|client| (&client.id, client)));
-        for (id, consumer) in consumers {
-            if let Some(client) = by_id.get(&id) {
-                add_channel(consumer, client);
+        for (connection_id, consumer) in consumers {
+            if let Some(client) = by_id.get(&connection_id) {
+                add_channel_details(consumer, client);
             }
         }
     }
 
     /// Describes queues in RabbitMQ's JSON, with the counts and the consumers that their leaders report.
-    pub(super) async fn count(&self, queues: Vec<Arc<Queue>>) -> Vec<Json> {
-        let survey = self.agent.gateway().surveyor().survey().await;
-        let describing = queues
-            .into_iter()
-            .map(|it| self.describe_one(survey.topic(it.topic).records_per_second, it));
-        stream::iter(Vec::from_iter(describing)).buffered(LISTED_MAX).collect().await
+    pub(super) async fn queues_with_counts(&self, queues: Vec<Arc<Queue>>) -> Vec<Json> {
+        let cluster_stats = self.agent.gateway().surveyor().survey().await;
+        let pending_entries = queues.into_iter().map(|queue| {
+            self.queue_to_json(cluster_stats.topic(queue.topic).records_per_second, queue)
+        });
+        stream::iter(Vec::from_iter(pending_entries)).buffered(LISTED_MAX).collect().await
     }
 
-    /// Counts queues for a sum. A queue that is deleted meanwhile has no counts, and is left out.
-    pub(super) async fn count_remaining(&self, queues: Vec<Arc<Queue>>) -> Vec<Json> {
-        let counted = self.count(queues.clone()).await;
+    /// Describes queues with their counts, so that those can be summed. A queue that is deleted meanwhile has no counts, and is left out.
+    pub(super) async fn existing_queues_with_counts(&self, queues: Vec<Arc<Queue>>) -> Vec<Json> {
+        let entries = self.queues_with_counts(queues.clone()).await;
 
         let image = self.agent.gateway().image();
-        let all = queues.iter().zip(counted);
-        all.filter(|(queue, _)| image.topology().has_queue(queue)).map(|(_, json)| json).collect()
+        let queues_and_entries = queues.iter().zip(entries);
+        queues_and_entries
+            .filter(|(queue, _)| image.topology().has_queue(queue))
+            .map(|(_, json)| json)
+            .collect()
     }
 
-    /// Describes one queue, whose rate of new messages is `published`. As in RabbitMQ, a queue that is down has no counts.
-    async fn describe_one(&self, published: f64, queue: Arc<Queue>) -> Json {
-        let (view, activity) =
-            tokio::join!(self.agent.view(queue.clone()), self.agent.activity_of_consumers(&queue));
+    /// Describes one queue in RabbitMQ's JSON. `publish_rate` is its new messages per second. As in RabbitMQ, a queue that is down has no counts.
+    async fn queue_to_json(&self, publish_rate: f64, queue: Arc<Queue>) -> Json {
+        let (view, activity) = tokio::join!(
+            self.agent.build_queue_view(queue.clone()),
+            self.agent.consumer_activity(&queue)
+        );
         let mut json = json!(view.definition);
-        let kind = queue.rules.kind.name();
+        let queue_type = queue.rules.kind.name();
         let image = self.agent.gateway().image();
-        let leader = image.topic_by_id(queue.topic).and_then(|it| it.partition(0)?.leader);
+        let leader = image.topic_by_id(queue.topic).and_then(|topic| topic.partition(0)?.leader);
 
-        json["type"] = json!(kind);
-        json["arguments"]["x-queue-type"] = json!(kind);
+        json["type"] = json!(queue_type);
+        json["arguments"]["x-queue-type"] = json!(queue_type);
         json["exclusive"] = json!(view.is_exclusive);
         json["node"] = json!(leader.map(node_name));
-        json["effective_policy_definition"] = json!(arguments_of(&queue.policy_definition()));
-        json["operator_policy"] = json!(queue.operator_policy.as_ref().map(|it| &*it.name.local));
+        json["effective_policy_definition"] = json!(table_to_json(&queue.policy_definition()));
+        json["operator_policy"] =
+            json!(queue.operator_policy.as_ref().map(|policy| &*policy.name.local));
         json["policy"] = json!(view.policy);
         json["state"] = json!(if view.depth.is_some() { "running" } else { "down" });
         if queue.rules.kind == QueueType::Quorum {
@@ -129,8 +145,8 @@ impl Request {
 
         if let Some(depth) = view.depth {
             let Activity {
-                delivered_per_second: delivered,
-                settled_per_second: settled,
+                delivered_per_second: delivery_rate,
+                settled_per_second: settlement_rate,
                 consumers,
                 ..
             } = activity.unwrap_or_default();
@@ -139,44 +155,57 @@ impl Request {
             json["messages_unacknowledged"] = json!(depth.unacknowledged);
             json["messages"] = json!(depth.ready + depth.unacknowledged);
             json["consumers"] = json!(depth.consumers.len());
-            json["consumer_details"] = consumers.iter().map(|it| consumer(&queue, it)).collect();
+            json["consumer_details"] =
+                consumers.iter().map(|active| consumer_to_json(&queue, active)).collect();
             json["message_stats"] = json!({
-                "publish_details": { "rate": published }, "deliver_get_details": { "rate": delivered }, "ack_details": { "rate": settled },
+                "publish_details": { "rate": publish_rate }, "deliver_get_details": { "rate": delivery_rate }, "ack_details": { "rate": settlement_rate },
             });
         }
         json
     }
 
-    pub(super) async fn queues(&self, host: Option<&str>) -> Result<Response> {
+    /// Lists the queues of one virtual host, or of all. Unless the list is sorted, only the queues on the requested page are counted.
+    pub(super) async fn list_queues(&self, vhost: Option<&str>) -> Result<Response> {
         if self.query.sort.is_some() {
-            return self.list(self.describe(self.shown_queues(host)?).await);
+            return self
+                .respond_with_page(self.queues_with_details(self.visible_queues(vhost)?).await);
         }
 
-        let (some, answer) = self.page(self.shown_queues(host)?, |it| &it.declared.name.local)?;
-        Ok(answer(self.describe(some).await))
+        let (page_queues, respond) =
+            self.paginate(self.visible_queues(vhost)?, |queue| &queue.declared.name.local)?;
+        Ok(respond(self.queues_with_details(page_queues).await))
     }
 
-    /// Answers with one queue. An autoscaler would take a missing count as zero, so a queue that is down is an error here.
-    pub(super) async fn queue(&self, host: &str, name: &str) -> Result<Response> {
-        let queue = self.agent.operate(host)?.queue(name, Action::Describe)?;
-        let running = self.describe(vec![queue]).await.pop().filter(|it| it["state"] == "running");
+    /// Responds with one queue. An autoscaler would take a missing count as zero, so a queue that is down is an error here.
+    pub(super) async fn get_queue(&self, vhost: &str, name: &str) -> Result<Response> {
+        let queue = self.agent.connect_as_operator(vhost)?.queue(name, Action::Describe)?;
+        let running = self
+            .queues_with_details(vec![queue])
+            .await
+            .pop()
+            .filter(|entry| entry["state"] == "running");
         running
-            .map(|it| self.show(it))
+            .map(|entry| self.respond_with_columns(entry))
             .ok_or_else(|| Code::Unavailable.says("The leader of the queue does not answer."))
     }
 
-    pub(super) async fn consumers(&self, host: Option<&str>) -> Result<Response> {
-        let queues = self.describe(self.shown_queues(host)?).await;
-        let consumers = queues.iter().filter_map(|it| it["consumer_details"].as_array()).flatten();
-        Ok(self.whole_list(consumers.cloned().collect()))
+    pub(super) async fn list_consumers(&self, vhost: Option<&str>) -> Result<Response> {
+        let queues = self.queues_with_details(self.visible_queues(vhost)?).await;
+        let consumers =
+            queues.iter().filter_map(|queue| queue["consumer_details"].as_array()).flatten();
+        Ok(self.respond_with_sorted_list(consumers.cloned().collect()))
     }
 
-    pub(super) async fn delete_queue(&self, host: &str, name: &str) -> Result<Response> {
-        let connection = self.agent.operate(host)?;
+    /// Handles `DELETE /api/queues/VHOST/NAME`, with the conditions in its query.
+    pub(super) async fn delete_queue(&self, vhost: &str, name: &str) -> Result<Response> {
+        let connection = self.agent.connect_as_operator(vhost)?;
+        // The deletion itself accepts a missing queue, but this API responds with 404.
         connection.queue(name, Action::Delete)?;
-        connection
-            .delete_queue(name, self.query.if_unused == "true", self.query.if_empty == "true")
-            .await?;
-        Ok(done(false))
+        let conditions = DeleteConditions {
+            if_unused: self.query.if_unused == "true",
+            if_empty: self.query.if_empty == "true",
+        };
+        connection.delete_queue_with(name, conditions).await?;
+        Ok(no_content())
     }
 }

@@ -1,4 +1,4 @@
-//! One request, with the forms of its answers.
+//! One request, with the forms of its responses.
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
@@ -9,17 +9,17 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value as Json, json};
 
-use super::shaping;
-use crate::admin::definitions::read;
+use super::columns_and_sort;
+use crate::admin::definitions::parse_definition;
 use crate::agent::AmqpAgent;
 
 /// RabbitMQ's largest page.
-const PAGE_MAX: usize = 500;
+const PAGE_SIZE_MAX: usize = 500;
 /// The error for a page that does not exist. Its reason begins with this too.
 pub(super) const OUT_OF_RANGE: &str = "page_out_of_range";
 
-/// One request.
-pub(super) struct Request {
+/// One request to RabbitMQ's management API.
+pub(super) struct ManagementRequest {
     pub agent: AmqpAgent,
     pub query: Query,
     /// An object, also if the request has no body.
@@ -45,116 +45,129 @@ pub(super) struct Query {
     pub if_unused: String,
 }
 
-pub(super) fn ok(value: impl serde::Serialize) -> Response {
+pub(super) fn json_ok(value: impl serde::Serialize) -> Response {
     json(StatusCode::OK, &value)
 }
 
 /// An empty response: 201 if something was created, and otherwise 204.
-pub(super) fn done(is_new: bool) -> Response {
+pub(super) fn created_or_no_content(is_new: bool) -> Response {
     if is_new { StatusCode::CREATED } else { StatusCode::NO_CONTENT }.into_response()
 }
 
-pub(super) fn missing() -> Error {
+pub(super) fn no_content() -> Response {
+    StatusCode::NO_CONTENT.into_response()
+}
+
+pub(super) fn not_found() -> Error {
     Code::NotFound.says("Not Found")
 }
 
-impl Request {
-    /// Answers with an entry or a list, reduced to the columns that the caller has asked for.
-    pub(super) fn show(&self, value: Json) -> Response {
-        ok(shaping::select(value, &self.query.columns))
+impl ManagementRequest {
+    /// Responds with an entry or a list, reduced to the columns that the caller has asked for.
+    pub(super) fn respond_with_columns(&self, value: Json) -> Response {
+        json_ok(columns_and_sort::select_columns(value, &self.query.columns))
     }
 
-    /// Answers with a list of the kind that RabbitMQ sorts, but does not paginate.
-    pub(super) fn whole_list(&self, mut all: Vec<Json>) -> Response {
+    /// Responds with a list of the kind that RabbitMQ sorts as the query asks, but does not paginate.
+    pub(super) fn respond_with_sorted_list(&self, mut entries: Vec<Json>) -> Response {
         if let Some(field) = &self.query.sort {
-            shaping::sort(&mut all, field);
+            columns_and_sort::sort_by_field(&mut entries, field);
         }
         if self.query.sort_reverse == "true" {
-            all.reverse();
+            entries.reverse();
         }
-        self.show(all.into())
+        self.respond_with_columns(entries.into())
     }
 
-    /// Answers with a value, or with 404 if there is none.
-    pub(super) fn found(&self, value: Option<impl serde::Serialize>) -> Result<Response> {
-        Ok(self.show(json!(value.ok_or_else(missing)?)))
+    /// Responds with a value, or with 404 if there is none.
+    pub(super) fn respond_or_not_found(
+        &self,
+        value: Option<impl serde::Serialize>,
+    ) -> Result<Response> {
+        Ok(self.respond_with_columns(json!(value.ok_or_else(not_found)?)))
     }
 
-    /// Parses the body as a definition, with the virtual host and the name from the path.
-    pub(super) fn definition<T: DeserializeOwned>(&self, host: &str, name: &str) -> Result<T> {
+    /// Parses the body as the definition of a queue, an exchange or a policy, with the virtual host and the name from the path.
+    pub(super) fn parse_body_as_definition<T: DeserializeOwned>(
+        &self,
+        vhost: &str,
+        name: &str,
+    ) -> Result<T> {
         let mut body = self.body.clone();
-        body["vhost"] = json!(host);
+        body["vhost"] = json!(vhost);
         body["name"] = json!(name);
 
-        // Older tools write these as texts.
+        // Older tools write these flags as strings.
         for flag in ["durable", "auto_delete", "internal"] {
             body[flag] = body[flag]
                 .as_str()
-                .and_then(|it| it.parse().ok())
+                .and_then(|text| text.parse().ok())
                 .map_or_else(|| body[flag].clone(), Json::Bool);
         }
 
+        // Unlike in a definitions file, `durable` is false unless the body sets it.
         body["durable"] = json!(body["durable"].as_bool().unwrap_or(false));
-        Ok(read(body)?)
+        Ok(parse_definition(body)?)
     }
 
-    /// Returns the requested page, and a function that builds the response from it. Without `page`, it returns the whole list.
-    pub(super) fn page<T>(
+    /// Filters `items` by name and cuts out the page that the query asks for. Returns that page, and a function that builds the response from its entries in JSON. Without the parameter `page`, it returns the whole list, unfiltered.
+    pub(super) fn paginate<T>(
         &self,
-        mut all: Vec<T>,
-        name: impl Fn(&T) -> &str,
+        mut items: Vec<T>,
+        name_of: impl Fn(&T) -> &str,
     ) -> Result<(Vec<T>, impl FnOnce(Vec<Json>) -> Response)> {
         let query = &self.query;
-        let total = all.len();
+        let total_count = items.len();
         let regex = Regex::from(format!("(?i){}", query.name));
-        let part = query.name.to_lowercase();
+        let name_filter = query.name.to_lowercase();
         match query.use_regex == "true" {
-            _ if query.page.is_none() || part.is_empty() => {}
+            _ if query.page.is_none() || name_filter.is_empty() => {}
             true => regex
                 .check()
-                .map(|()| all.retain(|it| regex.is_match(name(it))))
+                .map(|()| items.retain(|item| regex.is_match(name_of(item))))
                 .map_err(invalid)?,
-            false => all.retain(|it| name(it).to_lowercase().contains(&part)),
+            false => items.retain(|item| name_of(item).to_lowercase().contains(&name_filter)),
         }
 
         if query.sort_reverse == "true" {
-            all.reverse();
+            items.reverse();
         }
 
-        let number = query.page;
-        let size = query.page_size.unwrap_or(100);
-        let filtered = all.len();
-        if let Some(number) = number {
-            if number == 0
-                || !(1..=PAGE_MAX).contains(&size)
-                || number > filtered.div_ceil(size).max(1)
+        let page_number = query.page;
+        let page_size = query.page_size.unwrap_or(100);
+        let filtered_count = items.len();
+        if let Some(page_number) = page_number {
+            if page_number == 0
+                || !(1..=PAGE_SIZE_MAX).contains(&page_size)
+                || page_number > filtered_count.div_ceil(page_size).max(1)
             {
                 return Err(invalid(format_args!(
-                    "{OUT_OF_RANGE}: page begins at 1, and page_size is 1 to {PAGE_MAX}"
+                    "{OUT_OF_RANGE}: page begins at 1, and page_size is 1 to {PAGE_SIZE_MAX}"
                 )));
             }
-            all = all.into_iter().skip((number - 1) * size).take(size).collect();
+            items = items.into_iter().skip((page_number - 1) * page_size).take(page_size).collect();
         }
 
-        Ok((all, move |items: Vec<Json>| match number {
-            None => self.show(items.into()),
-            Some(number) => ok(json!({
-                "total_count": total, "filtered_count": filtered, "item_count": items.len(),
-                "page": number, "page_size": size, "page_count": filtered.div_ceil(size), "items": shaping::select(items.into(), &query.columns),
+        Ok((items, move |entries: Vec<Json>| match page_number {
+            None => self.respond_with_columns(entries.into()),
+            Some(page_number) => json_ok(json!({
+                "total_count": total_count, "filtered_count": filtered_count, "item_count": entries.len(),
+                "page": page_number, "page_size": page_size, "page_count": filtered_count.div_ceil(page_size), "items": columns_and_sort::select_columns(entries.into(), &query.columns),
             })),
         }))
     }
 
-    /// Answers with a list, which is sorted, filtered and paginated as the query asks.
-    pub(super) fn list(&self, mut all: Vec<Json>) -> Result<Response> {
+    /// Responds with a list, which is sorted, filtered and paginated as the query asks.
+    pub(super) fn respond_with_page(&self, mut entries: Vec<Json>) -> Result<Response> {
         if let Some(field) = &self.query.sort {
-            shaping::sort(&mut all, field);
+            columns_and_sort::sort_by_field(&mut entries, field);
         }
-        let (some, answer) = self.page(all, |it| it["name"].as_str().unwrap_or_default())?;
-        Ok(answer(some))
+        let (page_entries, respond) =
+            self.paginate(entries, |entry| entry["name"].as_str().unwrap_or_default())?;
+        Ok(respond(page_entries))
     }
 }
 
-pub(super) fn unknown(method: &str, path: &[&str]) -> Error {
+pub(super) fn unknown_route(method: &str, path: &[&str]) -> Error {
     Code::NotFound.says(format_args!("Walser does not serve {method} /api/{:.100}", path.join("/")))
 }

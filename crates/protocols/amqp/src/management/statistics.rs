@@ -2,76 +2,87 @@
 
 use serde_json::{Value as Json, json};
 
-use super::request::Request;
-use crate::driver::traffic::{Event, Subject, Totals};
+use super::request::ManagementRequest;
+use crate::driver::traffic::{MessageEvent, MessageStats, StatsSubject};
 
-/// The name of a figure, and the events that it adds up.
-type Statistic = (&'static str, &'static [Event]);
+/// The name of a statistic, and the events that it adds up.
+type Statistic = (&'static str, &'static [MessageEvent]);
 
-const DELIVERIES: [Event; 4] =
-    [Event::Delivered, Event::DeliveredWithoutAck, Event::Fetched, Event::FetchedWithoutAck];
-const OF_QUEUES: [Statistic; 9] = [
-    ("publish", &[Event::Published]),
-    ("deliver", &[Event::Delivered]),
-    ("deliver_no_ack", &[Event::DeliveredWithoutAck]),
-    ("get", &[Event::Fetched]),
-    ("get_no_ack", &[Event::FetchedWithoutAck]),
-    ("get_empty", &[Event::FetchedNothing]),
-    ("deliver_get", &DELIVERIES),
-    ("redeliver", &[Event::Redelivered]),
-    ("ack", &[Event::Acknowledged]),
+const DELIVERY_EVENTS: [MessageEvent; 4] = [
+    MessageEvent::Delivered,
+    MessageEvent::DeliveredWithoutAck,
+    MessageEvent::Fetched,
+    MessageEvent::FetchedWithoutAck,
 ];
-const ONLY_OF_HOSTS: [Statistic; 2] =
-    [("confirm", &[Event::Confirmed]), ("return_unroutable", &[Event::Returned])];
-const OF_EXCHANGES: [Statistic; 2] =
-    [("publish_in", &[Event::Published]), ("publish_out", &[Event::Routed])];
+const QUEUE_STATISTICS: [Statistic; 9] = [
+    ("publish", &[MessageEvent::Published]),
+    ("deliver", &[MessageEvent::Delivered]),
+    ("deliver_no_ack", &[MessageEvent::DeliveredWithoutAck]),
+    ("get", &[MessageEvent::Fetched]),
+    ("get_no_ack", &[MessageEvent::FetchedWithoutAck]),
+    ("get_empty", &[MessageEvent::FetchedNothing]),
+    ("deliver_get", &DELIVERY_EVENTS),
+    ("redeliver", &[MessageEvent::Redelivered]),
+    ("ack", &[MessageEvent::Acknowledged]),
+];
+const VHOST_ONLY_STATISTICS: [Statistic; 2] =
+    [("confirm", &[MessageEvent::Confirmed]), ("return_unroutable", &[MessageEvent::Returned])];
+const EXCHANGE_STATISTICS: [Statistic; 2] =
+    [("publish_in", &[MessageEvent::Published]), ("publish_out", &[MessageEvent::Routed])];
 
-fn put(stats: &mut Json, name: &str, count: u64, rate: f64) {
+fn put_statistic(stats: &mut Json, name: &str, count: u64, rate: f64) {
     stats[name] = json!(count);
     stats[format!("{name}_details")] = json!({ "rate": (rate * 10.0).round() / 10.0 });
 }
 
-fn figures<'a>(totals: &Totals, all: impl IntoIterator<Item = &'a Statistic>) -> Json {
+/// Builds RabbitMQ's `message_stats`, with the count and the rate of each of `statistics`.
+fn message_stats_json<'a>(
+    totals: &MessageStats,
+    statistics: impl IntoIterator<Item = &'a Statistic>,
+) -> Json {
     let mut stats = json!({});
-    for (name, events) in all {
+    for (name, events) in statistics {
         let count = events.iter().map(|event| totals.count(*event)).sum();
         let rate = events.iter().map(|event| totals.rate(*event)).sum();
-        put(&mut stats, name, count, rate);
+        put_statistic(&mut stats, name, count, rate);
     }
     stats
 }
 
-/// The figures of one or several virtual hosts.
-pub(super) fn of_hosts(totals: &Totals) -> Json {
-    let mut stats = figures(totals, OF_QUEUES.iter().chain(&ONLY_OF_HOSTS));
-    let dropped = totals.count(Event::Unroutable).saturating_sub(totals.count(Event::Returned));
-    let rate = (totals.rate(Event::Unroutable) - totals.rate(Event::Returned)).max(0.0);
-    put(&mut stats, "drop_unroutable", dropped, rate);
+/// Builds RabbitMQ's `message_stats` for one or several virtual hosts.
+pub(super) fn vhost_message_stats_json(totals: &MessageStats) -> Json {
+    let mut stats =
+        message_stats_json(totals, QUEUE_STATISTICS.iter().chain(&VHOST_ONLY_STATISTICS));
+    let dropped =
+        totals.count(MessageEvent::Unroutable).saturating_sub(totals.count(MessageEvent::Returned));
+    let rate =
+        (totals.rate(MessageEvent::Unroutable) - totals.rate(MessageEvent::Returned)).max(0.0);
+    put_statistic(&mut stats, "drop_unroutable", dropped, rate);
     stats
 }
 
-impl Request {
-    /// Gives each entry the `message_stats` of its subject. They stay absent if a node does not answer.
-    pub(super) async fn add_statistics(&self, entries: &mut [Json], subjects: &[Subject]) {
-        let all = self.agent.routing.totals(subjects).await.unwrap_or_default();
-        for ((entry, subject), totals) in entries.iter_mut().zip(subjects).zip(&all) {
+impl ManagementRequest {
+    /// Adds RabbitMQ's `message_stats` to each entry. `subjects` has the virtual host, queue or exchange of each. The statistics stay absent if a node does not respond.
+    pub(super) async fn add_message_stats(&self, entries: &mut [Json], subjects: &[StatsSubject]) {
+        let totals_by_subject =
+            self.agent.queue_manager.cluster_message_stats(subjects).await.unwrap_or_default();
+        for ((entry, subject), totals) in entries.iter_mut().zip(subjects).zip(&totals_by_subject) {
             let stats = match subject {
-                Subject::Host(_) => of_hosts(totals),
-                Subject::Queue(..) => figures(totals, &OF_QUEUES),
-                Subject::Exchange(_) => figures(totals, &OF_EXCHANGES),
+                StatsSubject::Vhost(_) => vhost_message_stats_json(totals),
+                StatsSubject::Queue(..) => message_stats_json(totals, &QUEUE_STATISTICS),
+                StatsSubject::Exchange(_) => message_stats_json(totals, &EXCHANGE_STATISTICS),
             };
-            add_missing(&mut entry["message_stats"], stats);
+            add_missing_fields(&mut entry["message_stats"], stats);
         }
     }
 }
 
-/// Copies the fields of `more` that `stats` lacks. So the rates that the leaders of queues have measured stay, which include what other
-/// protocols write.
-pub(super) fn add_missing(stats: &mut Json, more: Json) {
-    let Json::Object(more) = more else { return };
-    for (name, value) in more {
-        if stats[&name].is_null() {
-            stats[name] = value;
+/// Copies the fields of the JSON object `source` that `target` lacks. So the rates that the leaders of queues have measured stay, which include what other protocols write.
+pub(super) fn add_missing_fields(target: &mut Json, source: Json) {
+    let Json::Object(source) = source else { return };
+    for (name, value) in source {
+        if target[&name].is_null() {
+            target[name] = value;
         }
     }
 }

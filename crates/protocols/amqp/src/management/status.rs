@@ -1,4 +1,4 @@
-//! The overview, and the virtual hosts with their figures.
+//! The overview, and the virtual hosts with their statistics.
 
 use std::sync::Arc;
 
@@ -8,23 +8,23 @@ use broker::topology::Kind;
 use http::error::Result;
 use serde_json::{Value as Json, json};
 
-use super::nodes::listeners;
-use super::request::{Request, ok};
-use super::statistics::{add_missing, of_hosts};
-use crate::driver::traffic::{Subject, Totals};
+use super::nodes::listeners_as_json;
+use super::request::{ManagementRequest, json_ok};
+use super::statistics::{add_missing_fields, vhost_message_stats_json};
+use crate::driver::traffic::{MessageStats, StatsSubject};
 use crate::naming::{RABBITMQ_VERSION, node_name};
 
 const EXCHANGE_TYPES: [Kind; 6] =
     [Kind::Direct, Kind::Fanout, Kind::Headers, Kind::Topic, Kind::Delayed, Kind::ConsistentHash];
 
-/// Answers with the feature flags. NServiceBus takes `stream_queue` as the sign of a release whose quorum queues can expire messages.
+/// Responds with the feature flags. NServiceBus takes `stream_queue` as the sign of a release whose quorum queues can expire messages.
 pub(super) fn feature_flags() -> Response {
     let flag = |name| json!({ "name": name, "state": "enabled", "stability": "required", "provided_by": "walser", "desc": "", "doc_url": "" });
-    ok(["quorum_queue", "stream_queue"].map(flag))
+    json_ok(["quorum_queue", "stream_queue"].map(flag))
 }
 
 /// Sums each of these fields over all queues. A field is left out if any queue lacks it, as a queue without a leader does.
-fn sums(queues: &[&Json], fields: &[&str]) -> Json {
+fn sum_fields(queues: &[&Json], fields: &[&str]) -> Json {
     let sum = |field: &&str| {
         let total: Option<i64> = queues.iter().map(|queue| queue[*field].as_i64()).sum();
         Some(((*field).to_owned(), json!(total?)))
@@ -33,19 +33,19 @@ fn sums(queues: &[&Json], fields: &[&str]) -> Json {
 }
 
 fn queue_totals(queues: &[&Json]) -> Json {
-    sums(queues, &["messages", "messages_ready", "messages_unacknowledged"])
+    sum_fields(queues, &["messages", "messages_ready", "messages_unacknowledged"])
 }
 
-impl Request {
-    /// Answers `GET /api/overview`: the versions, the listeners, and the totals of objects and messages.
+impl ManagementRequest {
+    /// Handles `GET /api/overview`: the versions, the listeners, and the totals of objects and messages.
     pub(super) async fn overview(&self) -> Result<Response> {
         let gateway = self.agent.gateway();
         let (queues, connections, clients, totals, mut processes) = tokio::join!(
-            self.count_remaining(self.shown_queues(None)?),
-            insight::connections::list(&self.agent, super::clients::of_amqp(1)),
-            self.clients(None),
-            self.totals_of_hosts(),
-            self.agent.routing.processes(),
+            self.existing_queues_with_counts(self.visible_queues(None)?),
+            insight::connections::list(&self.agent, super::clients::amqp_connection_query(1)),
+            self.visible_clients(None),
+            self.total_message_stats(),
+            self.agent.queue_manager.cluster_process_stats(),
         );
         let queues = Vec::from_iter(&queues);
         if !self.agent.may(Action::Describe, Resource::CLUSTER) {
@@ -53,11 +53,13 @@ impl Request {
         }
 
         let rate = |name: &str| {
-            let rates = queues.iter().filter_map(|it| it["message_stats"][name]["rate"].as_f64());
+            let rates =
+                queues.iter().filter_map(|queue| queue["message_stats"][name]["rate"].as_f64());
+            // An empty sum is -0.0, which this addition turns into 0.0.
             json!({ "rate": rates.sum::<f64>() + 0.0 })
         };
-        let mut stats = totals.as_ref().map_or_else(|| json!({}), of_hosts);
-        add_missing(
+        let mut stats = totals.as_ref().map_or_else(|| json!({}), vhost_message_stats_json);
+        add_missing_fields(
             &mut stats,
             json!({ "publish_details": rate("publish_details"), "deliver_get_details": rate("deliver_get_details") }),
         );
@@ -67,8 +69,8 @@ impl Request {
             "rabbitmq_version": RABBITMQ_VERSION, "management_version": RABBITMQ_VERSION,
             "erlang_version": "", "erlang_full_version": "", "rates_mode": "basic", "statistics_db_event_queue": 0,
             "cluster_name": gateway.image().cluster_id(), "node": node_name(gateway.node()),
-            "listeners": listeners(&processes), "contexts": [],
-            "exchange_types": EXCHANGE_TYPES.map(|it| json!({ "name": it.name(), "enabled": true, "description": "" })),
+            "listeners": listeners_as_json(&processes), "contexts": [],
+            "exchange_types": EXCHANGE_TYPES.map(|kind| json!({ "name": kind.name(), "enabled": true, "description": "" })),
             "object_totals": {
                 "connections": connections?.total,
                 "exchanges": self.agent.exchanges(None)?.len(), "queues": queues.len(),
@@ -76,48 +78,56 @@ impl Request {
             "queue_totals": queue_totals(&queues),
             "message_stats": stats,
         });
-        add_missing(&mut overview["object_totals"], sums(&queues, &["consumers"]));
+        add_missing_fields(&mut overview["object_totals"], sum_fields(&queues, &["consumers"]));
 
-        // Without totals, a node has not answered.
+        // Without totals, a node has not responded, so the count of channels would be too low.
         if totals.is_some() {
             overview["object_totals"]["channels"] =
-                json!(clients.iter().map(|it| it.channels.len()).sum::<usize>());
+                json!(clients.iter().map(|client| client.channels.len()).sum::<usize>());
         }
-        Ok(self.show(overview))
+        Ok(self.respond_with_columns(overview))
     }
 
-    /// The sum of the virtual hosts that the caller sees.
-    async fn totals_of_hosts(&self) -> Option<Totals> {
-        let subjects = Vec::from_iter(self.agent.hosts().into_iter().map(Subject::Host));
-        let mut sum = Totals::default();
-        for totals in self.agent.routing.totals(&subjects).await? {
+    /// Sums the message statistics of all virtual hosts that the caller may describe. `None` if a node does not respond.
+    async fn total_message_stats(&self) -> Option<MessageStats> {
+        let subjects = Vec::from_iter(self.agent.hosts().into_iter().map(StatsSubject::Vhost));
+        let mut sum = MessageStats::default();
+        for totals in self.agent.queue_manager.cluster_message_stats(&subjects).await? {
             sum.add(&totals);
         }
         Some(sum)
     }
 
-    /// One virtual host, or all that the caller sees.
-    pub(super) async fn hosts(&self, name: Option<&str>) -> Result<Response> {
-        let mut hosts: Vec<Arc<str>> = self.agent.hosts();
-        hosts.retain(|host| name.is_none_or(|name| **host == *name));
-        let mut queues = self.shown_queues(None)?;
-        queues.retain(|queue| hosts.binary_search(&queue.declared.name.host).is_ok());
-        let queues = self.count_remaining(queues).await;
+    /// Responds with the virtual host `name`, or with all that the caller may describe, each with its queue totals and message statistics.
+    pub(super) async fn list_vhosts(&self, name: Option<&str>) -> Result<Response> {
+        let mut vhosts: Vec<Arc<str>> = self.agent.hosts();
+        vhosts.retain(|vhost| name.is_none_or(|name| **vhost == *name));
+        let mut queues = self.visible_queues(None)?;
+        queues.retain(|queue| vhosts.binary_search(&queue.declared.name.host).is_ok());
+        let queues = self.existing_queues_with_counts(queues).await;
 
         // Both lists are sorted by virtual host.
-        let mut rest = Vec::from_iter(&queues).into_iter().peekable();
+        let mut remaining_queues = Vec::from_iter(&queues).into_iter().peekable();
         let mut entries = Vec::new();
-        for host in &hosts {
-            let own =
-                Vec::from_iter(std::iter::from_fn(|| rest.next_if(|it| it["vhost"] == **host)));
-            let mut entry = self.agent.describe_host(host);
-            add_missing(&mut entry, queue_totals(&own));
+        for vhost in &vhosts {
+            let vhost_queues = Vec::from_iter(std::iter::from_fn(|| {
+                remaining_queues.next_if(|queue| queue["vhost"] == **vhost)
+            }));
+            let mut entry = self.agent.vhost_to_json(vhost);
+            add_missing_fields(&mut entry, queue_totals(&vhost_queues));
             entries.push(entry);
         }
-        self.add_statistics(&mut entries, &Vec::from_iter(hosts.into_iter().map(Subject::Host)))
-            .await;
+        self.add_message_stats(
+            &mut entries,
+            &Vec::from_iter(vhosts.into_iter().map(StatsSubject::Vhost)),
+        )
+        .await;
 
-        if name.is_some() { self.found(entries.pop()) } else { self.list(entries) }
+        if name.is_some() {
+            self.respond_or_not_found(entries.pop())
+        } else {
+            self.respond_with_page(entries)
+        }
     }
 }
 
@@ -130,8 +140,8 @@ mod tests {
         let counted = json!({ "messages": 500 });
         let leaderless = json!({ "name": "orders" });
 
-        assert_eq!(sums(&[&counted, &counted], &["messages"]), json!({ "messages": 1000 }));
-        assert_eq!(sums(&[&counted, &leaderless], &["messages"]), json!({}));
-        assert_eq!(sums(&[], &["messages"]), json!({ "messages": 0 }));
+        assert_eq!(sum_fields(&[&counted, &counted], &["messages"]), json!({ "messages": 1000 }));
+        assert_eq!(sum_fields(&[&counted, &leaderless], &["messages"]), json!({}));
+        assert_eq!(sum_fields(&[], &["messages"]), json!({ "messages": 0 }));
     }
 }

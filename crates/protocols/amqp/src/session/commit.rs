@@ -26,64 +26,67 @@ use listeners::Reservation;
 use records::sequence;
 
 use super::connection::HostConnection;
-use super::publisher::{Publisher, route_into};
+use super::publisher::{Publisher, route_into_batch};
 use super::receiver::{Receiver, Settlement};
-use crate::driver::capacity::{Room, rejects_at_limit};
-use crate::driver::round::{MissCause, Records, ReplyAddress, Round, exists, reply};
-use crate::driver::routing::Routing;
+use crate::driver::capacity::{CapacityReservation, rejects_at_limit};
+use crate::driver::publish_batch::{
+    EncodedBatch, MissCause, PublishBatch, ReplyAddress, send_direct_replies, target_exists,
+};
+use crate::driver::queue_manager::QueueManager;
 use crate::limits::{
     COMMIT_ATTEMPTS_MAX, COMMIT_BYTES_PER_SECOND, COMMIT_PARTITIONS_PER_SECOND, COMMIT_TIMEOUT_MAX,
     ROUND_COPIES_BYTES_MAX, ROUND_COPIES_MAX,
 };
 use crate::message::Message;
-use crate::metrics::{DropReason, FULL, PUBLISHED};
+use crate::metrics::{DropReason, PUBLISHED, QUEUE_FULL_DETAIL};
 
-/// The memory for the number of a record in a partition's list, which may be half empty.
-const COPY_BYTES: usize = 8;
-/// The time that a requester gets to make room for more replies.
-const REPLY_PAUSE: Duration = Duration::from_millis(20);
-/// The pause while the node of a requester does not answer.
-const CANCEL_PAUSE: Duration = Duration::from_millis(500);
+/// The memory for the index of a record in a partition's list, which may be half empty.
+const BYTES_PER_COPY: usize = 8;
+/// The time that a requester gets to take the replies that it has, before more are sent.
+const REPLY_BACKOFF: Duration = Duration::from_millis(20);
+/// The backoff while the node of a requester does not respond.
+const CANCEL_BACKOFF: Duration = Duration::from_millis(500);
 
 /// The messages of a transaction that is about to commit. Dropping it before [`Commit::finish`] rolls them back.
+#[deprecated = "RN:pub:5785587:Commit:TransactionCommit"]
 pub struct Commit {
     connection: HostConnection,
-    flow: Flow,
+    write_flow: Flow,
     memory: Reservation,
-    rounds: Vec<Round>,
-    routed: u64,
-    unroutable: usize,
+    batches: Vec<PublishBatch>,
+    routed_count: u64,
+    unroutable_count: usize,
     /// Whether a mandatory message was routed. The deletion of a queue then rolls the commit back.
     has_mandatory: bool,
 }
 
 /// One partition of a queue, with its records.
-struct Target<'a> {
+struct TargetPartition<'a> {
     queue: Arc<Queue>,
     topic: Arc<TopicImage>,
     partition: i32,
     batch_bytes_max: usize,
-    rounds: Vec<RoundRecords<'a>>,
+    batches: Vec<PartitionRecords<'a>>,
 }
 
-/// The records of one round for a partition.
-struct RoundRecords<'a> {
-    all: &'a Records<'a>,
-    numbers: Vec<i32>,
-    delayed: &'a [i32],
+/// The records of one publish batch that go to a partition.
+struct PartitionRecords<'a> {
+    records: &'a EncodedBatch<'a>,
+    record_indexes: Vec<i32>,
+    delayed_indexes: &'a [i32],
 }
 
 /// A commit whose messages are all routed.
-struct Plan<'a> {
-    routing: &'a Arc<Routing>,
-    /// The room that the commit has reserved in queues with a limit.
-    rooms: parking_lot::Mutex<Vec<Room>>,
-    flow: &'a Flow,
+struct CommitPlan<'a> {
+    queue_manager: &'a Arc<QueueManager>,
+    /// The capacity that the commit has reserved in queues with a limit.
+    reservations: parking_lot::Mutex<Vec<CapacityReservation>>,
+    write_flow: &'a Flow,
     /// See [`Commit::has_mandatory`].
     has_mandatory: bool,
-    targets: Vec<Target<'a>>,
-    /// The partitions that are written at a time.
-    parallel: usize,
+    targets: Vec<TargetPartition<'a>>,
+    /// How many partitions are written at a time.
+    concurrency: usize,
 }
 
 /// A commit whose messages are stored.
@@ -91,35 +94,36 @@ struct Plan<'a> {
 struct StoredCommit<'a> {
     /// The transaction of the log, if it took one. That one is committed.
     transaction: Option<Transaction<'a>>,
-    /// [`Plan::appends`] from when the messages were appended.
-    appends: Vec<RecoveryCheck>,
+    /// [`CommitPlan::snapshot_recovery_state`] from when the messages were appended.
+    recovery_checks: Vec<RecoveryCheck>,
 }
 
 /// The error of a commit whose outcome is unknown. Each protocol closes the connection for it.
-fn in_doubt(cause: &Error) -> Error {
+fn unknown_outcome_error(cause: &Error) -> Error {
     Kind::TimedOut.because(format_args!("the outcome of the commit is unknown: {}", cause.message))
 }
 
-/// The error of a commit that has certainly failed. Unless a queue has refused it, the client should try another node.
-fn rolled_back(cause: &Error) -> Error {
-    let kind = if MissCause::is_refusal(cause) { cause.kind } else { Kind::Unavailable };
+/// The error of a commit that has certainly failed. Unless a queue has rejected it, the client should try another node.
+fn rollback_error(cause: &Error) -> Error {
+    let kind =
+        if MissCause::is_permanent_rejection(cause) { cause.kind } else { Kind::Unavailable };
     kind.because(format_args!("{}; the transaction is rolled back", cause.message))
 }
 
 impl Commit {
-    /// Begins the commit of a transaction whose messages `memory` counts. The publisher has to be idle, so that the order holds.
+    /// Begins the commit of an AMQP or STOMP transaction, whose messages the reservation `memory` covers. The publisher has to be idle, so that the order of messages holds.
     #[must_use]
     pub fn new(publisher: &Publisher, mut memory: Reservation) -> Commit {
         memory.begin_commit();
         let connection = publisher.connection.clone();
-        let flow = publisher.flow.clone();
+        let write_flow = publisher.write_flow.clone();
         Commit {
             connection,
-            flow,
+            write_flow,
             memory,
-            rounds: Vec::new(),
-            routed: 0,
-            unroutable: 0,
+            batches: Vec::new(),
+            routed_count: 0,
+            unroutable_count: 0,
             has_mandatory: false,
         }
     }
@@ -131,32 +135,33 @@ impl Commit {
         Ok(is_routed)
     }
 
-    /// Routes a message. Returns whether a queue will get it.
+    /// Routes a message of the transaction, and adds it to the commit without storing it yet. Returns whether a queue will get it.
     pub async fn add(&mut self, message: &Message<'_>) -> Result<bool> {
-        if self.rounds.last().is_none_or(|it| !it.has_room_for(message)) {
-            if let Some(full) = self.rounds.last() {
+        if self.batches.last().is_none_or(|batch| !batch.has_capacity_for(message)) {
+            if let Some(full_batch) = self.batches.last() {
                 Kind::TooLarge.unless(
-                    self.memory.grow(COPY_BYTES * full.copies),
+                    self.memory.grow(BYTES_PER_COPY * full_batch.copies),
                     "the transaction needs more memory than the node has for it",
                 )?;
                 // Routing more at once would hold other connections up.
                 tokio::task::yield_now().await;
             }
-            self.rounds.push(Round::default());
+            self.batches.push(PublishBatch::default());
         }
 
-        let last = self.rounds.len() - 1;
-        let round = &mut self.rounds[last];
-        let is_routed = route_into(&self.connection, &self.flow, message, move |_| round)?;
+        let last_index = self.batches.len() - 1;
+        let publish_batch = &mut self.batches[last_index];
+        let is_routed =
+            route_into_batch(&self.connection, &self.write_flow, message, move |_| publish_batch)?;
         if is_routed {
-            self.routed += 1;
+            self.routed_count += 1;
         } else {
-            self.unroutable += 1;
+            self.unroutable_count += 1;
         }
         Ok(is_routed)
     }
 
-    /// Stores the messages, and then the settlements. Returns the memory, for a caller that still holds some of the messages.
+    /// Stores the transaction's messages in all their queues or in none, and then its settlements. Returns the memory reservation, for a caller that still holds some of the messages.
     ///
     /// After [`Kind::TimedOut`], the outcome is unknown, and the client must not be told of a rollback. After any other error,
     /// no queue delivers a message and nothing is settled.
@@ -165,334 +170,402 @@ impl Commit {
         receiver: &mut Receiver,
         settlements: &[Settlement],
     ) -> Result<Reservation> {
-        let Commit { connection, flow, mut rounds, routed, unroutable, memory, has_mandatory } =
-            self;
-        let routing = &**connection.routing();
-        rounds.retain(|it| !it.batch.is_empty());
-        if !rounds.is_empty() {
-            connection.agent().pay(QuotaKind::Produce, rounds.iter().map(Round::bytes).sum()).await;
+        let Commit {
+            connection,
+            write_flow,
+            batches: mut publish_batches,
+            routed_count,
+            unroutable_count,
+            memory,
+            has_mandatory,
+        } = self;
+        let queue_manager = &**connection.queue_manager();
+        publish_batches.retain(|batch| !batch.batch.is_empty());
+        if !publish_batches.is_empty() {
+            connection
+                .agent()
+                .pay(
+                    QuotaKind::Produce,
+                    publish_batches.iter().map(PublishBatch::memory_bytes).sum(),
+                )
+                .await;
         }
 
-        routing.register_bcc_secret().await.map_err(|it| rolled_back(&it))?;
+        queue_manager.register_bcc_secret().await.map_err(|error| rollback_error(&error))?;
 
-        // Each list has one entry for each round.
-        let mut batches = Vec::new();
-        let mut delayed = Vec::new();
-        let mut parts = Vec::new();
+        // Each list has one entry for each publish batch.
+        let mut encoded_batches = Vec::new();
+        let mut delayed_indexes = Vec::new();
+        let mut indexes_by_partition = Vec::new();
         let mut replies = Vec::new();
-        for round in rounds {
-            batches.push(round.batch.build().map_err(|it| Kind::TooLarge.because(it))?);
-            delayed.push(round.delayed);
-            parts.push(round.parts);
-            replies.push(round.replies);
+        for publish_batch in publish_batches {
+            encoded_batches
+                .push(publish_batch.batch.build().map_err(|error| Kind::TooLarge.because(error))?);
+            delayed_indexes.push(publish_batch.delayed);
+            indexes_by_partition.push(publish_batch.parts);
+            replies.push(publish_batch.replies);
         }
 
-        let records = Vec::from_iter(batches.iter().map(Records::of));
+        let records = Vec::from_iter(encoded_batches.iter().map(EncodedBatch::parse));
         let mut targets = BTreeMap::new();
-        for ((all, delayed), parts) in records.iter().zip(&delayed).zip(parts) {
-            for (key @ (_, partition), (queue, numbers)) in parts {
-                let target =
-                    targets.entry(key).or_insert_with(|| Target::of(routing, queue, partition));
+        for ((batch_records, delayed_indexes), indexes_by_partition) in
+            records.iter().zip(&delayed_indexes).zip(indexes_by_partition)
+        {
+            for (key @ (_, partition), (queue, record_indexes)) in indexes_by_partition {
+                let target = targets
+                    .entry(key)
+                    .or_insert_with(|| TargetPartition::new(queue_manager, queue, partition));
                 if let Some(target) = target {
-                    target.rounds.push(RoundRecords { all, numbers, delayed });
+                    target.batches.push(PartitionRecords {
+                        records: batch_records,
+                        record_indexes,
+                        delayed_indexes,
+                    });
                 }
             }
         }
 
         if has_mandatory && targets.values().any(Option::is_none) {
-            return Err(rolled_back(&gateway::unavailable("a queue has just been deleted")));
+            return Err(rollback_error(&gateway::unavailable("a queue has just been deleted")));
         }
 
-        let largest = batches.iter().map(Bytes::len).max().unwrap_or(1);
-        let plan = Plan {
-            routing: connection.routing(),
-            rooms: Default::default(),
-            flow: &flow,
+        let largest_batch_bytes = encoded_batches.iter().map(Bytes::len).max().unwrap_or(1);
+        let plan = CommitPlan {
+            queue_manager: connection.queue_manager(),
+            reservations: Default::default(),
+            write_flow: &write_flow,
             has_mandatory,
             targets: targets.into_values().flatten().collect(),
-            parallel: (ROUND_COPIES_BYTES_MAX / largest).clamp(2, ROUND_COPIES_MAX),
+            concurrency: (ROUND_COPIES_BYTES_MAX / largest_batch_bytes).clamp(2, ROUND_COPIES_MAX),
         };
 
-        plan.admit()
+        plan.check_queue_limits()
             .await
-            .and_then(|()| receiver.check(settlements))
-            .map_err(|it| rolled_back(&it))?;
-        let StoredCommit { transaction, appends } = plan.store().await?;
-        PUBLISHED.fetch_add(routed, Relaxed);
-        DropReason::Unroutable.count(unroutable, DropDetails::detail("in a transaction"));
+            .and_then(|()| receiver.require_settleable(settlements))
+            .map_err(|error| rollback_error(&error))?;
+        let StoredCommit { transaction, recovery_checks } = plan.store().await?;
+        PUBLISHED.fetch_add(routed_count, Relaxed);
+        DropReason::Unroutable
+            .record_drops(unroutable_count, DropDetails::detail("in a transaction"));
 
-        // A program may look into a queue as soon as it has the answer, so that waits for the markers.
+        // A program may look into a queue as soon as it has the response, so that waits for the transaction markers.
         let closing = OptionFuture::from(transaction.map(Transaction::close));
         let settling = async {
-            for (all, replies) in records.iter().zip(replies) {
-                let replying = replies
-                    .into_iter()
-                    .map(|(to, numbers)| reply_or_cancel(connection.routing(), to, all, numbers));
-                join_all(Vec::from_iter(replying)).await;
+            for (batch_records, replies) in records.iter().zip(replies) {
+                let reply_calls = replies.into_iter().map(|(address, record_indexes)| {
+                    send_replies_or_cancel(
+                        connection.queue_manager(),
+                        address,
+                        batch_records,
+                        record_indexes,
+                    )
+                });
+                join_all(Vec::from_iter(reply_calls)).await;
             }
             receiver.settle_durably(settlements).await
         };
-        let (settled, _) = join(settling, closing).await;
+        let (settle_result, _) = join(settling, closing).await;
 
-        let confirmed = appends.iter().try_for_each(|it| it.confirm(plan.routing.node()));
-        settled.and(confirmed).map_err(|it| in_doubt(&it))?;
+        // A recovery of a partition since the append may have discarded the messages.
+        let recovery_result =
+            recovery_checks.iter().try_for_each(|check| check.confirm(plan.queue_manager.node()));
+        settle_result.and(recovery_result).map_err(|error| unknown_outcome_error(&error))?;
         Ok(memory)
     }
 }
 
-/// Sends the direct replies of a committed transaction, and retries while the requester makes room. Direct replies are not stored, so they
-/// follow the outcome and cannot change it. A requester that may have missed one is cancelled.
-async fn reply_or_cancel(
-    routing: &Arc<Routing>,
-    to: ReplyAddress,
-    all: &Records<'_>,
-    mut numbers: Vec<i32>,
+/// Sends the RabbitMQ direct replies of a committed transaction, and retries while the requester's buffer is full. Direct replies are not stored, so they follow the outcome and cannot change it. A requester that may have missed one is cancelled.
+async fn send_replies_or_cancel(
+    queue_manager: &Arc<QueueManager>,
+    address: ReplyAddress,
+    records: &EncodedBatch<'_>,
+    mut record_indexes: Vec<i32>,
 ) {
-    let mut end = Deadline::after(NODE_WAIT);
-    // Without an answer, the requester may have the replies, so they are not sent again.
-    while routing.node().image().is_alive(to.node)
-        && !end.has_passed()
-        && let Some(refused) = reply(routing, to, all, &numbers).await
+    let mut deadline = Deadline::after(NODE_WAIT);
+    // Without a response, the requester may have the replies, so they are not sent again.
+    while queue_manager.node().image().is_alive(address.node)
+        && !deadline.has_passed()
+        && let Some(rejected) =
+            send_direct_replies(queue_manager, address, records, &record_indexes).await
     {
-        match refused.len() {
+        match rejected.len() {
             0 => return,
-            count if count < numbers.len() => end = Deadline::after(NODE_WAIT),
+            // The requester makes progress, so it gets more time.
+            count if count < record_indexes.len() => deadline = Deadline::after(NODE_WAIT),
             _ => {}
         }
-        numbers = refused;
-        sleep(REPLY_PAUSE).await;
+        record_indexes = rejected;
+        sleep(REPLY_BACKOFF).await;
     }
 
-    DropReason::Full.count(numbers.len(), DropDetails::detail(FULL));
-    routing.remote.spawn(cancel_requester(routing.clone(), to));
+    DropReason::Full.record_drops(record_indexes.len(), DropDetails::detail(QUEUE_FULL_DETAIL));
+    queue_manager.internal_client.spawn(cancel_requester(queue_manager.clone(), address));
 }
 
-/// Tells a requester's node that it has missed replies, until that node answers.
-/// A node that the cluster has fenced closes its connections by itself.
-async fn cancel_requester(routing: Arc<Routing>, to: ReplyAddress) {
-    let none = Bytes::new();
-    while routing.node().image().is_alive(to.node)
-        && reply(&routing, to, &Records::of(&none), &[]).await.is_none()
+/// Tells the node of a direct-reply consumer that the consumer has missed replies, which cancels it. An empty list of replies says that. This retries until that node responds. A node that the cluster has fenced closes its connections by itself.
+async fn cancel_requester(queue_manager: Arc<QueueManager>, address: ReplyAddress) {
+    let empty = Bytes::new();
+    while queue_manager.node().image().is_alive(address.node)
+        && send_direct_replies(&queue_manager, address, &EncodedBatch::parse(&empty), &[])
+            .await
+            .is_none()
     {
-        sleep(CANCEL_PAUSE).await;
+        sleep(CANCEL_BACKOFF).await;
     }
 }
 
-impl RoundRecords<'_> {
-    fn has_delay(&self, numbers: &[i32]) -> bool {
-        !self.delayed.is_empty() && numbers.iter().any(|it| self.delayed.binary_search(it).is_ok())
+impl PartitionRecords<'_> {
+    fn has_delay(&self, record_indexes: &[i32]) -> bool {
+        !self.delayed_indexes.is_empty()
+            && record_indexes.iter().any(|index| self.delayed_indexes.binary_search(index).is_ok())
     }
 }
 
-impl<'a> Target<'a> {
+impl<'a> TargetPartition<'a> {
     /// A target without records yet. `None` if the queue is deleted, in which case its messages are dropped.
-    fn of(routing: &Routing, queue: Arc<Queue>, partition: i32) -> Option<Target<'a>> {
-        let topic = routing.node().image().topic_by_id(queue.topic)?.clone();
-        let batch_bytes_max = routing.batch_bytes_max(&topic);
-        Some(Target { queue, topic, partition, batch_bytes_max, rounds: Vec::new() })
+    fn new(
+        queue_manager: &QueueManager,
+        queue: Arc<Queue>,
+        partition: i32,
+    ) -> Option<TargetPartition<'a>> {
+        let topic = queue_manager.node().image().topic_by_id(queue.topic)?.clone();
+        let batch_bytes_max = queue_manager.batch_bytes_max(&topic);
+        Some(TargetPartition { queue, topic, partition, batch_bytes_max, batches: Vec::new() })
     }
 
-    fn place(&self) -> TopicAndPartition {
+    fn topic_partition(&self) -> TopicAndPartition {
         (self.topic.name.clone(), self.partition)
     }
 
-    fn bytes(&self) -> usize {
-        let bytes = |round: &RoundRecords<'_>| -> usize {
-            round.numbers.iter().map(|it| round.all.size_of(*it)).sum()
+    fn record_bytes(&self) -> usize {
+        let bytes_of = |batch: &PartitionRecords<'_>| -> usize {
+            batch.record_indexes.iter().map(|index| batch.records.encoded_size(*index)).sum()
         };
-        self.rounds.iter().map(bytes).sum()
+        self.batches.iter().map(bytes_of).sum()
     }
 
-    /// Appends its batches in order. `append` also learns whether a batch has delayed records, and its sequence number.
-    async fn write<F: Future<Output = Result<()>>>(
+    /// Splits the partition's records into batches that its topic accepts, and calls `append` for each in order. `append` gets the encoded batch with whether it has delayed records, and its producer sequence number.
+    async fn append_batches<F: Future<Output = Result<()>>>(
         &self,
         append: impl Fn((Bytes, bool), i32) -> F,
     ) -> Result<()> {
-        let mut written = 0;
-        for round in &self.rounds {
-            let mut numbers = &round.numbers[..];
-            while !numbers.is_empty() {
-                let (batch, count) = round.all.pack(numbers, self.batch_bytes_max)?;
-                append((batch, round.has_delay(&numbers[..count])), written).await?;
-                written = sequence::add(written, count.try_into().unwrap_or(i32::MAX));
-                numbers = &numbers[count..];
+        let mut next_sequence = 0;
+        for part in &self.batches {
+            let mut record_indexes = &part.record_indexes[..];
+            while !record_indexes.is_empty() {
+                let (batch, count) =
+                    part.records.build_sub_batch(record_indexes, self.batch_bytes_max)?;
+                append((batch, part.has_delay(&record_indexes[..count])), next_sequence).await?;
+                next_sequence = sequence::add(next_sequence, count.try_into().unwrap_or(i32::MAX));
+                record_indexes = &record_indexes[count..];
             }
         }
         Ok(())
     }
 
-    fn is_one_batch(&self) -> bool {
-        let [RoundRecords { all, numbers, .. }] = &self.rounds[..] else { return false };
-        all.pack(numbers, self.batch_bytes_max).is_ok_and(|(_, count)| count == numbers.len())
+    fn fits_one_batch(&self) -> bool {
+        let [PartitionRecords { records, record_indexes, .. }] = &self.batches[..] else {
+            return false;
+        };
+        records
+            .build_sub_batch(record_indexes, self.batch_bytes_max)
+            .is_ok_and(|(_, count)| count == record_indexes.len())
     }
 }
 
-impl<'a> Plan<'a> {
-    fn exists(&self, queue: &Queue) -> bool {
-        exists(&self.routing.node().image(), queue)
+impl<'a> CommitPlan<'a> {
+    fn queue_exists(&self, queue: &Queue) -> bool {
+        target_exists(&self.queue_manager.node().image(), queue)
     }
 
     /// Returns `outcome`, but ignores a failure if the queue has been deleted meanwhile, unless a message is mandatory.
-    fn unless_deleted(&self, queue: &Queue, outcome: Result<()>) -> Result<()> {
-        outcome.or_else(
-            |error| if self.has_mandatory || self.exists(queue) { Err(error) } else { Ok(()) },
-        )
+    fn ignore_if_deleted(&self, queue: &Queue, outcome: Result<()>) -> Result<()> {
+        outcome.or_else(|error| {
+            if self.has_mandatory || self.queue_exists(queue) { Err(error) } else { Ok(()) }
+        })
     }
 
     /// Runs some work for several partitions at a time, until the first fails.
-    async fn each(&self, work: Vec<impl Future<Output = Result<()>>>) -> Result<()> {
-        stream::iter(work).buffer_unordered(self.parallel).try_collect().await
+    async fn run_concurrently(&self, work: Vec<impl Future<Output = Result<()>>>) -> Result<()> {
+        stream::iter(work).buffer_unordered(self.concurrency).try_collect().await
     }
 
-    /// Checks the limits of all target queues, so that a commit that they refuse writes nothing.
-    async fn admit(&self) -> Result<()> {
-        let queues = self.targets.chunk_by(|one, other| one.queue.id == other.queue.id);
+    /// Checks the limits of all target queues, so that a commit that one of them rejects writes nothing.
+    async fn check_queue_limits(&self) -> Result<()> {
+        let targets_by_queue = self.targets.chunk_by(|one, other| one.queue.id == other.queue.id);
         let mut work = Vec::new();
-        for targets in queues {
+        for targets in targets_by_queue {
             work.push(async move {
-                self.unless_deleted(&targets[0].queue, self.admit_to_queue(targets).await)
+                self.ignore_if_deleted(&targets[0].queue, self.prepare_queue(targets).await)
             });
         }
-        self.each(work).await
+        self.run_concurrently(work).await
     }
 
-    /// Checks the size and length limits of one queue, and prepares its topic for delays. `targets` are its partitions.
-    async fn admit_to_queue(&self, targets: &[Target<'a>]) -> Result<()> {
-        let Target { queue, topic, batch_bytes_max, .. } = &targets[0];
+    /// Checks the size and length limits of one queue, reserves capacity there, and prepares its topic for delayed messages. `targets` are the queue's partitions.
+    async fn prepare_queue(&self, targets: &[TargetPartition<'a>]) -> Result<()> {
+        let TargetPartition { queue, topic, batch_bytes_max, .. } = &targets[0];
         let name = &queue.declared.name;
         let mut has_delay = false;
-        for round in targets.iter().flat_map(|it| &it.rounds) {
+        for part in targets.iter().flat_map(|target| &target.batches) {
             Kind::TooLarge.unless(
-                round.numbers.iter().all(|it| round.all.size_of(*it) <= *batch_bytes_max),
+                part.record_indexes
+                    .iter()
+                    .all(|index| part.records.encoded_size(*index) <= *batch_bytes_max),
                 format_args!("a message is larger than max.message.bytes of queue {name}"),
             )?;
-            has_delay |= round.has_delay(&round.numbers);
+            has_delay |= part.has_delay(&part.record_indexes);
         }
 
         if rejects_at_limit(queue) {
-            let rounds = targets.iter().flat_map(|target| &target.rounds);
-            let sizes = rounds
-                .flat_map(|round| round.numbers.iter().map(|number| round.all.body_bytes(*number)))
+            let parts = targets.iter().flat_map(|target| &target.batches);
+            let sizes = parts
+                .flat_map(|part| {
+                    part.record_indexes.iter().map(|index| part.records.body_bytes(*index))
+                })
                 .collect();
-            let room = self.routing.reserve(queue, sizes).await?;
-            let refused = room.fits.iter().filter(|fits| !**fits).count();
-            DropReason::count_refused(refused, name);
-            Kind::Conflict.unless(refused == 0, format_args!("queue {name} is full"))?;
-            self.rooms.lock().push(room);
+            let reservation = self.queue_manager.reserve_capacity(queue, sizes).await?;
+            let rejected_count = reservation.message_fits.iter().filter(|fits| !**fits).count();
+            DropReason::record_rejected_by_full_queue(rejected_count, name);
+            Kind::Conflict.unless(rejected_count == 0, format_args!("queue {name} is full"))?;
+            self.reservations.lock().push(reservation);
         }
         if has_delay {
-            Box::pin(self.routing.allow_delays(queue, topic)).await?;
+            Box::pin(self.queue_manager.enable_delayed_delivery(queue, topic)).await?;
         }
         Ok(())
     }
 
     /// Snapshots the recovery state of all target partitions, so that a later loss of their records can be detected. The partitions of the
     /// transaction coordinators are included, because a transaction whose outcome is lost gets aborted.
-    fn appends(&self) -> Vec<RecoveryCheck> {
-        let node = self.routing.node();
+    fn snapshot_recovery_state(&self) -> Vec<RecoveryCheck> {
+        let node = self.queue_manager.node();
         let targets = self.targets.iter();
-        let mut appends =
-            Vec::from_iter(targets.map(|it| RecoveryCheck::now(node, it.topic.id, it.partition)));
+        let mut checks = Vec::from_iter(
+            targets.map(|target| RecoveryCheck::now(node, target.topic.id, target.partition)),
+        );
 
-        if let Some(states) = node.image().topic(TRANSACTION_STATE_TOPIC) {
-            let numbers = (0..).take(states.partitions.len());
-            appends.extend(numbers.map(|number| RecoveryCheck::now(node, states.id, number)));
+        if let Some(transaction_state) = node.image().topic(TRANSACTION_STATE_TOPIC) {
+            let indexes = (0..).take(transaction_state.partitions.len());
+            checks
+                .extend(indexes.map(|index| RecoveryCheck::now(node, transaction_state.id, index)));
         }
-        appends
+        checks
     }
 
-    /// Appends the messages to all targets, in a transaction of the log unless they are one batch.
+    /// Appends the commit's messages to all target partitions. A single batch is atomic by itself, and anything more goes into a Kafka transaction.
     async fn store(&self) -> Result<StoredCommit<'a>> {
         let target = match &self.targets[..] {
             [] => return Ok(StoredCommit::default()),
-            [only] if only.is_one_batch() => only,
-            _ => return Box::pin(self.transact()).await,
+            [only] if only.fits_one_batch() => only,
+            _ => return Box::pin(self.store_in_transaction()).await,
         };
 
-        let flow = self.flow;
-        let producer = &*self.routing.remote.producer;
+        let write_flow = self.write_flow;
+        let producer = &*self.queue_manager.internal_client.producer;
         let topic = &*target.topic;
         let partition = target.partition;
         let append = move |batch, _| async move {
-            let write = |patience| producer.append_surely((topic, partition), batch, patience);
-            flow.write((&topic.name, partition), write).await.map(drop)
+            let write = |deadlines| producer.append_surely((topic, partition), batch, deadlines);
+            write_flow.write((&topic.name, partition), write).await.map(drop)
         };
-        let storing = async move { self.unless_deleted(&target.queue, target.write(append).await) };
+        let storing = async move {
+            self.ignore_if_deleted(&target.queue, target.append_batches(append).await)
+        };
 
-        self.each(vec![storing]).await.map_err(|error| {
-            if MissCause::is_refusal(&error) { rolled_back(&error) } else { in_doubt(&error) }
+        // Only a rejection proves that the batch is not stored.
+        self.run_concurrently(vec![storing]).await.map_err(|error| {
+            if MissCause::is_permanent_rejection(&error) {
+                rollback_error(&error)
+            } else {
+                unknown_outcome_error(&error)
+            }
         })?;
-        Ok(StoredCommit { transaction: None, appends: self.appends() })
+        Ok(StoredCommit { transaction: None, recovery_checks: self.snapshot_recovery_state() })
     }
 
-    /// Appends the messages in a transaction of the log. Retries if that is aborted through no fault of the messages.
-    async fn transact(&self) -> Result<StoredCommit<'a>> {
-        let transactor = &self.routing.transactor;
+    /// Appends the commit's messages in a Kafka transaction. Retries if that is aborted through no fault of the messages, as after a failover.
+    async fn store_in_transaction(&self) -> Result<StoredCommit<'a>> {
+        let transactor = &self.queue_manager.transactor;
         let mut attempt = 0;
-        let timeout = self.timeout();
+        let timeout = self.attempt_timeout();
         loop {
-            // An open transaction holds up the readers of all its queues, so it does not wait for one of them.
-            self.await_writable(attempt > 0).await.map_err(|it| rolled_back(&it))?;
-            let places = self.targets.iter().map(Target::place).collect();
+            // An open transaction holds up the consumers of all its queues, so any wait for a partition comes before it.
+            self.wait_until_writable(attempt).await.map_err(|error| rollback_error(&error))?;
+            let partitions = self.targets.iter().map(TargetPartition::topic_partition).collect();
             // Two failures may be two failovers. More suggest that the time is too short.
             let timeout = COMMIT_TIMEOUT_MAX.min(timeout * (1 + attempt / 2));
-            let cause = match transactor.begin(self.flow, places, timeout).await {
+            let cause = match transactor.begin(self.write_flow, partitions, timeout).await {
                 Err(error) if error.is(Kind::Ended) => error,
-                Err(error) => return Err(rolled_back(&error)),
+                Err(error) => return Err(rollback_error(&error)),
                 Ok(transaction) => {
-                    let appended = self.append_all(&transaction).await;
-                    // The coordinator refuses the commit after a recovery that comes before its decision.
-                    let appends = self.appends();
-                    if appended.is_ok() && transaction.commit().await.map_err(|it| in_doubt(&it))? {
-                        return Ok(StoredCommit { transaction: Some(transaction), appends });
+                    let append_result = self.append_all(&transaction).await;
+                    // The coordinator rejects the commit after a recovery that comes before its decision.
+                    let recovery_checks = self.snapshot_recovery_state();
+                    if append_result.is_ok()
+                        && transaction
+                            .commit()
+                            .await
+                            .map_err(|error| unknown_outcome_error(&error))?
+                    {
+                        return Ok(StoredCommit {
+                            transaction: Some(transaction),
+                            recovery_checks,
+                        });
                     }
 
                     transaction.abort().await;
-                    appended.err().unwrap_or_else(|| {
+                    append_result.err().unwrap_or_else(|| {
                         Kind::Ended.because("the coordinator has aborted each attempt")
                     })
                 }
             };
 
             attempt += 1;
-            if attempt == COMMIT_ATTEMPTS_MAX || MissCause::is_refusal(&cause) {
-                return Err(rolled_back(&cause));
+            if attempt == COMMIT_ATTEMPTS_MAX || MissCause::is_permanent_rejection(&cause) {
+                return Err(rollback_error(&cause));
             }
         }
     }
 
-    /// The time that an attempt may take. It grows with the work.
-    fn timeout(&self) -> Duration {
-        let bytes: usize = self.targets.iter().map(Target::bytes).sum();
+    /// Returns the timeout for one attempt of the Kafka transaction. It grows with the bytes and the partitions.
+    fn attempt_timeout(&self) -> Duration {
+        let bytes: usize = self.targets.iter().map(TargetPartition::record_bytes).sum();
         let seconds =
             bytes / COMMIT_BYTES_PER_SECOND + self.targets.len() / COMMIT_PARTITIONS_PER_SECOND;
         COMMIT_TIMEOUT + Duration::from_secs(seconds as u64)
     }
 
-    /// Waits for the partitions that may lack room, or with `waits_for_all` for all.
-    async fn await_writable(&self, waits_for_all: bool) -> Result<()> {
+    /// Waits until the target partitions accept writes. The first `attempt` waits only for those on a disk that is full or has failed, and a retry for all.
+    async fn wait_until_writable(&self, attempt: u32) -> Result<()> {
         let mut work = Vec::new();
         for target in &self.targets {
-            if waits_for_all || self.flow.lacks_room((&target.topic.name, target.partition)) {
+            if attempt > 0 || self.write_flow.lacks_room((&target.topic.name, target.partition)) {
                 work.push(async move {
-                    let place = target.place();
-                    let outcome = self.routing.transactor.await_writable(self.flow, &place).await;
-                    self.unless_deleted(&target.queue, outcome)
+                    let topic_partition = target.topic_partition();
+                    let outcome = self
+                        .queue_manager
+                        .transactor
+                        .await_writable(self.write_flow, &topic_partition)
+                        .await;
+                    self.ignore_if_deleted(&target.queue, outcome)
                 });
             }
         }
-        self.each(work).await
+        self.run_concurrently(work).await
     }
 
+    /// Appends the records of every target partition within `transaction`.
     async fn append_all(&self, transaction: &Transaction<'_>) -> Result<()> {
         let mut work = Vec::new();
         for target in &self.targets {
-            let place = (&*target.topic, target.partition);
-            let append = move |batch, sequence| transaction.append(place, batch, sequence);
-            work.push(
-                async move { self.unless_deleted(&target.queue, target.write(append).await) },
-            );
+            let topic_partition = (&*target.topic, target.partition);
+            let append =
+                move |batch, sequence| transaction.append(topic_partition, batch, sequence);
+            work.push(async move {
+                self.ignore_if_deleted(&target.queue, target.append_batches(append).await)
+            });
         }
-        self.each(work).await
+        self.run_concurrently(work).await
     }
 }

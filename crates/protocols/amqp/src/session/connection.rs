@@ -16,35 +16,69 @@ use gateway::{Eviction, Flow, Kind, Result};
 use tokio::sync::watch;
 
 use crate::agent::AmqpAgent;
-use crate::driver::clients::{Client, Greeting};
-use crate::driver::routing::Routing;
+use crate::driver::clients::{Client, HandshakeInfo};
+use crate::driver::queue_manager::{ExistingTopic, QueueManager};
 use crate::driver::rpc::{Depth, QueueRequest};
-use crate::driver::traffic::HostTraffic;
+use crate::driver::traffic::VhostTraffic;
 use crate::message::{SELECTOR, check_selector};
 use crate::naming::{exchange_resource, topic_of};
 
 /// The names that the broker chooses begin with this.
-pub(crate) const GENERATED: &str = "amq.gen-";
+pub(crate) const GENERATED_NAME_PREFIX: &str = "amq.gen-";
 /// How long a declaration waits for the dispatchers of a new queue.
-const OPEN_WAIT: Duration = Duration::from_secs(2);
+const QUEUE_OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A connection of a client. Clones share it.
+/// A client's connection to a virtual host. Clones share it.
 #[derive(Clone)]
-pub struct HostConnection(Arc<Inner>);
+#[deprecated = "RN:pub:7638284:HostConnection:VhostConnection"]
+pub struct HostConnection(Arc<ConnectionState>);
 
-struct Inner {
+struct ConnectionState {
     agent: AmqpAgent,
     client: Arc<Client>,
-    traffic: Arc<HostTraffic>,
+    traffic: Arc<VhostTraffic>,
     owner: Owner,
-    has_queues: AtomicBool,
+    has_exclusive_queues: AtomicBool,
     /// The checksum of the name that the client has last published to.
-    last_target: AtomicU32,
+    last_target_checksum: AtomicU32,
     /// The connection serves an operator's request. An operator may look at the exclusive queues of others, and with permission to alter
     /// the cluster may change them.
     is_operator: bool,
     evictions: watch::Receiver<Eviction>,
-    flow: Flow,
+    write_flow: Flow,
+}
+
+/// Who a connection is for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ConnectionKind {
+    Client,
+    /// One request of an operator, who may look at the exclusive queues of others.
+    Operator,
+}
+
+/// The conditions under which a queue or an exchange is deleted.
+#[derive(Clone, Copy, Debug)]
+pub struct DeleteConditions {
+    /// A queue must have no consumer, and an exchange no binding.
+    pub if_unused: bool,
+    /// A queue must have no message.
+    pub if_empty: bool,
+}
+
+impl DeleteConditions {
+    /// The deletion is unconditional.
+    pub const NONE: DeleteConditions = DeleteConditions { if_unused: false, if_empty: false };
+    /// The deletion fails if the queue or the exchange is in use.
+    pub const IF_UNUSED: DeleteConditions = DeleteConditions { if_unused: true, if_empty: false };
+}
+
+/// What happens to a binding.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BindingChange {
+    /// The binding is added.
+    Bind,
+    /// The binding is removed.
+    Unbind,
 }
 
 /// Why the broker closes a connection that has done nothing wrong.
@@ -91,93 +125,98 @@ pub struct NewExchange<'a> {
 }
 
 impl AmqpAgent {
-    /// Opens a connection to a virtual host.
-    pub fn connect(self, host: &str) -> Result<HostConnection> {
+    /// Opens a client's connection to a virtual host. A user without access gets the same kind of error as for a missing virtual host.
+    pub fn connect(self, vhost: &str) -> Result<HostConnection> {
         let user = self.caller().name();
         Kind::NotFound.unless(
-            self.may_enter(host),
-            format_args!("access to vhost '{host}' refused for user '{user}'"),
+            self.can_access_vhost(vhost),
+            format_args!("access to vhost '{vhost}' refused for user '{user}'"),
         )?;
-        let is_operator = false;
-        self.connect_as(host, is_operator).inspect(|it| broker::activity::note_host(it.host()))
+        self.connect_as(vhost, ConnectionKind::Client)
+            .inspect(|connection| broker::activity::note_host(connection.host()))
     }
 
-    /// Registers a connection to a virtual host, without checking that the user may enter it.
-    pub(crate) fn connect_as(self, host: &str, is_operator: bool) -> Result<HostConnection> {
-        let evictions = self.routing.evictions.subscribe();
+    /// Registers a connection to a virtual host, without checking that the user may enter it. The connection gets an `owner` id, which its exclusive queues carry.
+    pub(crate) fn connect_as(self, vhost: &str, kind: ConnectionKind) -> Result<HostConnection> {
+        let evictions = self.queue_manager.evictions.subscribe();
         self.require_service()?;
         let image = self.gateway().image();
         let node = self.gateway().node();
         Kind::NotFound
-            .unless(image.topology().has_host(host), format_args!("vhost {host} not found"))?;
+            .unless(image.topology().has_host(vhost), format_args!("vhost {vhost} not found"))?;
 
         let owner = Owner {
             node,
-            epoch: image.broker(node).map_or(-1, |it| it.epoch),
+            epoch: image.broker(node).map_or(-1, |broker| broker.epoch),
             token: self.gateway().env().random.next_u64(),
         };
-        let client = Arc::new(Client::new(host.into(), broker::activity::current_number()));
-        self.routing.connections.lock().insert(owner.token, client.clone());
-        Ok(HostConnection(Arc::new(Inner {
-            flow: self.flow(),
-            traffic: self.routing.traffic.of_host(&client.host),
+        let client = Arc::new(Client::new(vhost.into(), broker::activity::current_number()));
+        self.queue_manager.connections.lock().insert(owner.token, client.clone());
+        Ok(HostConnection(Arc::new(ConnectionState {
+            write_flow: self.flow(),
+            traffic: self.queue_manager.traffic.for_vhost(&client.host),
             agent: self,
             client,
             owner,
-            has_queues: false.into(),
-            last_target: 0.into(),
-            is_operator,
+            has_exclusive_queues: false.into(),
+            last_target_checksum: 0.into(),
+            is_operator: kind == ConnectionKind::Operator,
             evictions,
         })))
     }
 }
 
-/// The patrol deletes the exclusive queues that are left.
-impl Drop for Inner {
+/// Unregisters the connection. The node's maintenance then deletes any exclusive queues that are left.
+impl Drop for ConnectionState {
     fn drop(&mut self) {
-        self.agent.routing.connections.lock().remove(&self.owner.token);
+        self.agent.queue_manager.connections.lock().remove(&self.owner.token);
     }
 }
 
 impl HostConnection {
-    /// Acts for its client.
+    /// The agent that acts with the client's permissions.
     #[must_use]
     pub fn agent(&self) -> &AmqpAgent {
         &self.0.agent
     }
 
-    /// Its virtual host.
+    /// The connection's virtual host.
     #[must_use]
+    #[deprecated = "RN:pub:7792801:host:vhost"]
     pub fn host(&self) -> &Arc<str> {
         &self.0.client.host
     }
 
-    /// The name of its user. On a broker without logins, that is the name that the client has given.
+    /// The name of the connection's user. On a broker without authentication, that is the name that the client has given.
     pub(crate) fn user(&self) -> &str {
-        self.0.client.greeting.get().map_or_else(|| self.agent().caller().name(), |it| &it.user)
+        self.0
+            .client
+            .greeting
+            .get()
+            .map_or_else(|| self.agent().caller().name(), |handshake| &handshake.user)
     }
 
     pub(crate) fn client(&self) -> &Client {
         &self.0.client
     }
 
-    pub(crate) fn traffic(&self) -> &Arc<HostTraffic> {
+    pub(crate) fn traffic(&self) -> &Arc<VhostTraffic> {
         &self.0.traffic
     }
 
-    /// Adds the connection to the list of clients. Fails if its virtual host or its user has too many connections.
-    pub(crate) async fn admit(&self, greeting: Greeting) -> Result<()> {
-        let host = self.host();
-        let user = &self.0.client.greeting.get_or_init(|| greeting).user;
+    /// Marks the handshake as complete, so that the connection is listed and counts against limits. Fails if its virtual host or its user now has too many connections in the cluster.
+    pub(crate) async fn complete_handshake(&self, handshake: HandshakeInfo) -> Result<()> {
+        let vhost = self.host();
+        let user = &self.0.client.greeting.get_or_init(|| handshake).user;
 
-        let refusal = if let Some(max) =
-            self.routing().exceeded(Limit::HostConnections(host.clone())).await
+        let reason = if let Some(max) =
+            self.queue_manager().exceeded_limit(Limit::HostConnections(vhost.clone())).await
         {
             format!(
-                "access to vhost '{host}' refused for user '{user}': connection limit ({max}) is reached"
+                "access to vhost '{vhost}' refused for user '{user}': connection limit ({max}) is reached"
             )
         } else if let Some(max) =
-            self.routing().exceeded(Limit::UserConnections(user.clone())).await
+            self.queue_manager().exceeded_limit(Limit::UserConnections(user.clone())).await
         {
             format!(
                 "connection refused for user '{user}': user connection limit ({max}) is reached"
@@ -185,71 +224,75 @@ impl HostConnection {
         } else {
             return Ok(());
         };
-        broker::refusals::note("amqp", &refusal);
-        Err(Kind::Denied.because(refusal))
+        broker::refusals::note("amqp", &reason);
+        Err(Kind::Denied.because(reason))
     }
 
-    /// The messages of all its publishers.
+    /// The parent of the write flows of all its publishers. It tells whether any of them waits for disk space.
     #[must_use]
+    #[deprecated = "RN:pub:8269968:flow:write_flow"]
     pub fn flow(&self) -> &Flow {
-        &self.0.flow
+        &self.0.write_flow
     }
 
-    pub(crate) fn routing(&self) -> &Arc<Routing> {
-        &self.0.agent.routing
+    pub(crate) fn queue_manager(&self) -> &Arc<QueueManager> {
+        &self.0.agent.queue_manager
     }
 
     pub(crate) fn owner(&self) -> Owner {
         self.0.owner
     }
 
-    /// Its id in the list of connections.
+    /// The connection's id in the list of connections.
     pub(crate) fn id(&self) -> Option<String> {
         self.0.client.number.map(|number| format!("{}-{number}", self.0.owner.node))
     }
 
-    /// Shows operators the exchange that the client publishes to, or the queue behind the default exchange.
-    pub(crate) fn note_target(&self, exchange: &str, key: &str) {
-        let (name, resource): (_, fn(&str, &str) -> String) = match exchange {
+    /// Records for the list of connections which exchange the client publishes to, or which queue behind the default exchange. A checksum avoids doing that again for every message to the same target.
+    pub(crate) fn record_publish_target(&self, exchange: &str, key: &str) {
+        let (name, resource_name): (_, fn(&str, &str) -> String) = match exchange {
             "" => (key, topic_of),
             _ => (exchange, exchange_resource),
         };
         let checksum =
             records::crc::crc32c_parts(&[name.as_bytes(), &[exchange.is_empty().into()]]);
-        if self.0.last_target.swap(checksum, Ordering::Relaxed) != checksum {
-            broker::activity::note_write(&resource(self.host(), name));
+        if self.0.last_target_checksum.swap(checksum, Ordering::Relaxed) != checksum {
+            broker::activity::note_write(&resource_name(self.host(), name));
         }
     }
 
-    pub(crate) fn name(&self, local: &str) -> Name {
+    pub(crate) fn qualified_name(&self, local: &str) -> Name {
         Name::new(self.host().clone(), local)
     }
 
-    /// Ends when the node wants the connection closed.
+    /// Returns a future that ends when the node wants the connection closed.
+    #[deprecated = "RN:pub:610370:evicted:until_evicted"]
     pub fn evicted(&self) -> impl Future<Output = Eviction> + Send + use<> {
         let mut evictions = self.0.evictions.clone();
         async move { evictions.changed().await.map_or(Eviction::Stopping, |()| *evictions.borrow()) }
     }
 
-    /// Ends when the node or an operator wants the connection closed. Only the task of the connection may call this.
+    /// Returns a future that ends when the node or an operator wants the connection closed. Only the task of the connection may call this.
+    #[deprecated = "RN:pub:7094530:forced_close:until_forced_close"]
     pub fn forced_close(&self) -> impl Future<Output = ForcedClose> + Send + use<> {
         let evicted = self.evicted();
-        let requested = broker::activity::close_requested();
+        let close_requested = broker::activity::close_requested();
         async move {
             tokio::select! {
                 biased;
-                why = evicted => match why {
+                eviction = evicted => match eviction {
                     Eviction::Stopping => ForcedClose::NodeStops,
                     _ => ForcedClose::ClusterLost,
                 },
-                () = requested => ForcedClose::Operator,
+                () = close_requested => ForcedClose::Operator,
             }
         }
     }
 
-    /// Runs the connection's last work, as [`Flow::finish`] does. Its exclusive queues do not wait for a disk to have room.
-    pub async fn finish<T>(&self, time: Duration, work: impl Future<Output = T>) -> Option<T> {
-        let releasing = async {
+    /// Runs the last `work` of a closing connection. `None` if it exceeds `timeout`, which restarts while an append waits for disk space. During such a wait the connection's exclusive queues are deleted at once, instead of after `work`.
+    #[deprecated = "RN:pub:434369:finish:run_final_work"]
+    pub async fn finish<T>(&self, timeout: Duration, work: impl Future<Output = T>) -> Option<T> {
+        let delete_queues_if_blocked = async {
             while !self.flow().is_held() {
                 env::clock::sleep(HELD_AFTER).await;
             }
@@ -257,18 +300,20 @@ impl HostConnection {
             std::future::pending().await
         };
         tokio::select! {
-            outcome = self.flow().finish(time, work) => outcome,
-            never = releasing => never,
+            outcome = self.flow().finish(timeout, work) => outcome,
+            never = delete_queues_if_blocked => never,
         }
     }
 
     /// Deletes the connection's exclusive queues.
     pub async fn close(&self) {
-        if self.0.has_queues.load(Ordering::Relaxed) {
+        if self.0.has_exclusive_queues.load(Ordering::Relaxed) {
             let image = self.agent().gateway().image();
-            let own =
-                image.topology().queues().filter(|it| it.declared.owner == Some(self.0.owner));
-            self.routing().delete_all(own.cloned().collect()).await;
+            let exclusive_queues = image
+                .topology()
+                .queues()
+                .filter(|queue| queue.declared.owner == Some(self.0.owner));
+            self.queue_manager().delete_exclusive_queues(exclusive_queues.cloned().collect()).await;
         }
     }
 
@@ -278,66 +323,76 @@ impl HostConnection {
         self.agent().gateway().image().topology().queue(self.host(), name).is_some()
     }
 
-    /// A queue that the client may use for an action.
+    /// Looks up a queue, and checks that the client may perform `action` on it. Another connection's exclusive queue is locked, except that an operator may describe it, and an administrator may change it.
+    #[deprecated = "RN:pub:7588593:queue:authorized_queue"]
     pub fn queue(&self, name: &str, action: Action) -> Result<Arc<Queue>> {
         self.require_on_queue(action, name)?;
         let queue = self.agent().gateway().image().topology().queue(self.host(), name).cloned();
-        let queue = queue.ok_or_else(|| TopologyRefusal::no("queue", &self.name(name)))?;
-        let may_intrude = || {
+        let queue =
+            queue.ok_or_else(|| TopologyRefusal::no("queue", &self.qualified_name(name)))?;
+        let may_override_lock = || {
             self.0.is_operator
                 && (action == Action::Describe
                     || self.agent().may(Action::Alter, Resource::CLUSTER))
         };
-        if queue.declared.owner.is_none_or(|it| it == self.0.owner) || may_intrude() {
+        if queue.declared.owner.is_none_or(|owner| owner == self.0.owner) || may_override_lock() {
             Ok(queue)
         } else {
             Err(TopologyRefusal::locked(&queue.declared.name).into())
         }
     }
 
-    /// An exchange that the client may use for an action.
+    /// Looks up an exchange, and checks that the client may perform `action` on it.
+    #[deprecated = "RN:pub:2368277:exchange:authorized_exchange"]
     pub fn exchange(&self, name: &str, action: Action) -> Result<Arc<Exchange>> {
         self.require_on_exchange(action, name)?;
         let exchange =
             self.agent().gateway().image().topology().exchange(self.host(), name).cloned();
-        Ok(exchange.ok_or_else(|| TopologyRefusal::no("exchange", &self.name(name)))?)
+        Ok(exchange.ok_or_else(|| TopologyRefusal::no("exchange", &self.qualified_name(name)))?)
     }
 
-    /// Applies a change of the topology within the user's limits, and audits it as `what`. Returns whether anything has changed.
-    async fn change(&self, what: &str, name: &str, request: TopologyRequest) -> Result<bool> {
+    /// Applies a change of the topology within the user's limits, and audits it as `operation`. Returns whether anything has changed.
+    async fn change_topology(
+        &self,
+        operation: &str,
+        name: &str,
+        request: TopologyRequest,
+    ) -> Result<bool> {
         let image = self.agent().gateway().image();
-        self.change_as_of(&image, what, name, request).await
+        self.change_topology_from(&image, operation, name, request).await
     }
 
-    /// Changes the topology, unless `image` fulfils the request already.
-    async fn change_as_of(
+    /// Applies a change of the topology within the user's limits, unless `image` has it already. A real change is charged to the mutation quota, and audited as `operation` on `name`. Returns whether anything has changed.
+    async fn change_topology_from(
         &self,
         image: &Image,
-        what: &str,
+        operation: &str,
         name: &str,
         request: TopologyRequest,
     ) -> Result<bool> {
         self.agent().require_user_limit(&request)?;
-        let outcome = self.routing().change_topology_for(Some(self.agent()), image, request).await;
+        let outcome =
+            self.queue_manager().change_topology_for(Some(self.agent()), image, request).await;
         if !matches!(outcome, Ok(true)) {
             return outcome;
         }
         self.agent().pay(QuotaKind::Mutations, 1).await;
-        self.agent().audit(what, &self.name(name).to_string(), outcome)
+        self.agent().audit(operation, &self.qualified_name(name).to_string(), outcome)
     }
 
-    /// Declares a queue. Returns it, and whether it is new.
-    pub async fn declare_queue(&self, new: NewQueue<'_>) -> Result<(Arc<Queue>, bool)> {
+    /// Declares a queue for the client, with a generated name if it gives none. Returns the queue, and whether it is new.
+    pub async fn declare_queue(&self, new_queue: NewQueue<'_>) -> Result<(Arc<Queue>, bool)> {
         let gateway = self.agent().gateway();
-        let mut name = new.name.to_owned();
+        let mut name = new_queue.name.to_owned();
         if name.is_empty() {
-            name = format!("{GENERATED}{}", broker::security::random_text(gateway.env()));
+            name =
+                format!("{GENERATED_NAME_PREFIX}{}", broker::security::random_text(gateway.env()));
         }
 
         self.require_on_queue(Action::Create, &name)?;
-        let found = gateway.image().topology().queue(self.host(), &name).cloned();
-        let is_abandoned = match found.filter(|it| it.declared.is_auto_delete) {
-            Some(queue) => Box::pin(self.finds_abandoned(&queue)).await?,
+        let existing = gateway.image().topology().queue(self.host(), &name).cloned();
+        let is_abandoned = match existing.filter(|queue| queue.declared.is_auto_delete) {
+            Some(queue) => Box::pin(self.has_outlasted_consumers(&queue)).await?,
             None => false,
         };
 
@@ -345,63 +400,73 @@ impl HostConnection {
         let image = gateway.image();
         let exists = image.topology().queue(self.host(), &name).is_some();
         Kind::Denied.unless(
-            exists || !new.name.starts_with("amq."),
+            exists || !new_queue.name.starts_with("amq."),
             format_args!("queue name '{name}' contains reserved prefix 'amq.*'"),
         )?;
 
-        let declared = Declaration {
-            name: self.name(&name),
-            is_durable: new.is_durable,
-            is_auto_delete: new.is_auto_delete,
-            owner: new.is_exclusive.then_some(self.0.owner),
-            arguments: new.arguments.encoded().to_vec(),
+        let declaration = Declaration {
+            name: self.qualified_name(&name),
+            is_durable: new_queue.is_durable,
+            is_auto_delete: new_queue.is_auto_delete,
+            owner: new_queue.is_exclusive.then_some(self.0.owner),
+            arguments: new_queue.arguments.encoded().to_vec(),
         };
 
         Kind::Invalid.unless(
-            !(new.name.is_empty() && declared.is_stream()),
+            !(new_queue.name.is_empty() && declaration.is_stream()),
             "Cannot declare a server-named queue for type rabbit_stream_queue",
         )?;
         if !exists
             && let QueueArguments { dead_letter_exchange: Some(exchange), dead_letter_key, .. } =
-                QueueArguments::read(&declared)?
+                QueueArguments::read(&declaration)?
         {
-            if !(new.name.is_empty() && new.is_exclusive) {
+            // Dead letters are a way to read the queue. A server-named exclusive queue needs no ACL for that.
+            if !(new_queue.name.is_empty() && new_queue.is_exclusive) {
                 self.require_on_queue(Action::Read, &name)?;
             }
             self.require_dead_letter_route(&exchange, dead_letter_key.as_deref())?;
         }
 
-        self.0.has_queues.fetch_or(new.is_exclusive, Ordering::Relaxed);
+        self.0.has_exclusive_queues.fetch_or(new_queue.is_exclusive, Ordering::Relaxed);
         let topic = topic_of(self.host(), &name);
-        let may_adopt = self.agent().may(Action::Read, Resource::topic(&topic));
+        let existing_topic = if self.agent().may(Action::Read, Resource::topic(&topic)) {
+            ExistingTopic::Adopt
+        } else {
+            ExistingTopic::Forbid
+        };
         let id = gateway.env().random.next_u64();
-        let mut request = self.routing().request_for(declared, id, may_adopt)?;
+        let mut request =
+            self.queue_manager().declare_queue_request(declaration, id, existing_topic)?;
         if let TopologyRequest::DeclareQueue { topic, .. } = &mut request
-            && self.takes_topic_name(&name)
+            && self.needs_amqp_only_topic(&name)
         {
             topic.configs.insert(broker::config::AMQP_ONLY.to_owned(), "true".to_owned());
         }
-        self.change_as_of(&image, "DeclareQueue", &name, request).await?;
+        self.change_topology_from(&image, "DeclareQueue", &name, request).await?;
         let queue = self.queue(&name, Action::Create)?;
         let is_new = queue.id == id;
 
-        // Like a new queue, it waits for its next consumer. Otherwise it would go with the messages that this client sends now.
+        // An auto-delete queue that has outlasted its consumers now waits for its next one, like a new queue. Otherwise it would be deleted with the messages that this client sends now.
         if is_abandoned {
-            let revival = TopologyRequest::ForgetConsumer(queue.topic, queue.id);
-            Box::pin(self.routing().change_topology(revival)).await?;
+            let forget_consumer = TopologyRequest::ForgetConsumer(queue.topic, queue.id);
+            Box::pin(self.queue_manager().change_topology(forget_consumer)).await?;
         }
 
-        // A dispatcher takes each message that is older than itself for a possible dead letter, which keeps the queue from expiring.
+        // A dispatcher takes each message that is older than itself for a possible dead letter, which keeps the queue from expiring. So it is started before the first message.
         if is_new && queue.rules.is_at_least_once() {
-            env::clock::timeout(OPEN_WAIT, Box::pin(self.routing().open(&queue))).await;
+            env::clock::timeout(
+                QUEUE_OPEN_TIMEOUT,
+                Box::pin(self.queue_manager().open_queue(&queue)),
+            )
+            .await;
         }
         Ok((queue, is_new))
     }
 
-    /// Whether a client's declaration finds an auto-delete queue that has outlasted its last consumer. If the queue is being deleted,
-    /// this waits for the deletion.
-    async fn finds_abandoned(&self, queue: &Queue) -> Result<bool> {
+    /// Whether an auto-delete queue that a client is declaring has outlasted its last consumer. If the queue is being deleted, this waits for the deletion, and returns false.
+    async fn has_outlasted_consumers(&self, queue: &Queue) -> Result<bool> {
         let may_be_abandoned = queue.was_consumed && !self.0.is_operator;
+        // A queue with a dead-letter exchange may be in a slow deletion, which the count waits for.
         if !may_be_abandoned && queue.rules.dead_letter_exchange.is_none() {
             return Ok(false);
         }
@@ -415,33 +480,49 @@ impl HostConnection {
 
     /// Checks that the client may send dead letters to an exchange, with this routing key or with their own.
     fn require_dead_letter_route(&self, exchange: &str, key: Option<&str>) -> Result<()> {
-        self.agent().require_passing_on(self.user(), &self.name(exchange), key)?;
+        self.agent().require_forwarding_key(self.user(), &self.qualified_name(exchange), key)?;
         match key {
             Some(queue) if exchange.is_empty() => self.require_sending_to(queue),
             // Without a key of their own, dead letters can reach any queue through the default exchange.
-            _ => self.require_forwarding_to(exchange),
+            _ => self.require_forwarding_acls(exchange),
         }
     }
 
-    /// Counts the messages and the consumers of a queue. That is a use of it, unless an operator asks.
+    /// Counts the messages and the consumers of a queue. That restarts its `x-expires` timer, unless an operator asks.
+    #[deprecated = "RN:pub:2455402:count:count_messages"]
     pub async fn count(&self, queue: &Queue) -> Result<Depth> {
-        self.routing().depth(queue, QueueRequest::Count { is_use: !self.0.is_operator }).await
+        self.queue_manager()
+            .sum_depth(queue, QueueRequest::Count { is_client_use: !self.0.is_operator })
+            .await
     }
 
     /// Drops the messages of a queue that wait for a consumer. Returns their number.
+    #[deprecated = "RN:pub:1251546:purge:purge_queue"]
     pub async fn purge(&self, name: &str) -> Result<i64> {
         let queue = self.queue(name, Action::Read)?;
-        self.require_purging(name)?;
+        self.require_purge_permission(name)?;
         Kind::Invalid.unless(
             !queue.rules.is_stream(),
             format_args!("queue.purge not supported by stream queues: {}", queue.declared.name),
         )?;
-        let outcome = self.routing().depth(&queue, QueueRequest::Purge).await.map(|it| it.ready);
+        let outcome = self
+            .queue_manager()
+            .sum_depth(&queue, QueueRequest::Purge)
+            .await
+            .map(|depth| depth.ready);
         self.agent().audit("PurgeQueue", &queue.declared.name.to_string(), outcome)
     }
 
-    /// Deletes a queue, if it exists. Returns how many messages waited in it.
+    /// Deletes a queue, if it exists, with the flags of AMQP's `queue.delete`. Returns how many ready messages it had.
     pub async fn delete_queue(&self, name: &str, if_unused: bool, if_empty: bool) -> Result<i64> {
+        self.delete_queue_with(name, DeleteConditions { if_unused, if_empty }).await
+    }
+
+    /// Deletes a queue, if it exists, after storing its pending dead letters. Returns how many ready messages it had.
+    ///
+    /// With `conditions`, the queue is sealed against messages and consumers between the final check and the deletion.
+    pub async fn delete_queue_with(&self, name: &str, conditions: DeleteConditions) -> Result<i64> {
+        let DeleteConditions { if_unused, if_empty } = conditions;
         let queue = match self.queue(name, Action::Delete) {
             Err(error) if error.is(Kind::NotFound) => return Ok(0),
             queue => queue?,
@@ -456,28 +537,35 @@ impl HostConnection {
                 .unless(!if_empty || depth.ready == 0, format_args!("queue {name} not empty"))
         };
 
-        // This first look spares a queue that is in use its seal. Without conditions, a deletion needs no leader.
+        // This first check avoids sealing a queue that is in use. Without conditions, a deletion needs no leader.
         let is_conditional = if_unused || if_empty;
-        let has_leaders =
-            self.routing().partitions_of(&queue).all(|it| self.has_leader(&queue, it));
-        let ask = if if_empty {
+        let has_leaders = self
+            .queue_manager()
+            .partition_indexes(&queue)
+            .all(|index| self.has_leader(&queue, index));
+        let count_request = if if_empty {
             QueueRequest::CountAll { for_deletion: true }
         } else {
-            QueueRequest::Count { is_use: false }
+            QueueRequest::Count { is_client_use: false }
         };
         let depth = if has_leaders || is_conditional {
-            or_empty(self.routing().depth(&queue, ask).await)?
+            zero_if_deleted(self.queue_manager().sum_depth(&queue, count_request).await)?
         } else {
             Depth::default()
         };
         check(&depth)?;
         if queue.rules.dead_letter_exchange.is_some() {
             // A partition without a leader has no pending dead letters, because those are only in the leader's memory.
-            let led =
-                self.routing().partitions_of(&queue).filter(|it| self.has_leader(&queue, *it));
-            let stored =
-                Box::pin(self.routing().store_dead_letters_of(&queue, led.collect())).await;
-            stored.map_err(|error| {
+            let partitions_with_leader = self
+                .queue_manager()
+                .partition_indexes(&queue)
+                .filter(|index| self.has_leader(&queue, *index));
+            let flush_result = Box::pin(
+                self.queue_manager()
+                    .flush_partition_dead_letters(&queue, partitions_with_leader.collect()),
+            )
+            .await;
+            flush_result.map_err(|error| {
                 gateway::unavailable(format!(
                     "cannot store the dead letters of queue {} ({}); repair or delete its dead-letter queue",
                     queue.declared.name, error.message
@@ -485,11 +573,12 @@ impl HostConnection {
             })?;
         }
 
-        let delete = |request| self.change("DeleteQueue", name, request);
+        let delete = |request| self.change_topology("DeleteQueue", name, request);
         if is_conditional {
-            return Ok(
-                or_empty(Box::pin(self.routing().delete_if(&queue, check, delete)).await)?.ready
-            );
+            return Ok(zero_if_deleted(
+                Box::pin(self.queue_manager().delete_queue_if(&queue, check, delete)).await,
+            )?
+            .ready);
         }
         delete(TopologyRequest::DeleteQueue(queue.topic, queue.id)).await.map(|_| depth.ready)
     }
@@ -497,104 +586,120 @@ impl HostConnection {
     fn has_leader(&self, queue: &Queue, partition: i32) -> bool {
         let topic = self.agent().gateway().current(queue.topic);
         let index = partition.unsigned_abs();
-        topic
-            .is_ok_and(|it| it.partitions.get(index as usize).is_some_and(|it| it.leader.is_some()))
+        topic.is_ok_and(|topic| {
+            topic.partitions.get(index as usize).is_some_and(|partition| partition.leader.is_some())
+        })
     }
 
-    /// Deletes a queue that a front end has declared for a subscription of this client. The permission to create it is enough.
+    /// Deletes a queue that the broker has declared for a subscription of this client. If the queue is exclusive to this connection, that needs no permission.
+    #[deprecated = "RN:pub:4134285:discard:delete_subscription_queue"]
     pub async fn discard(&self, queue: &Queue) -> Result<()> {
         if queue.declared.owner == Some(self.0.owner) {
-            Box::pin(self.routing().store_dead_letters(queue)).await?;
-            self.routing().delete(queue).await
+            Box::pin(self.queue_manager().flush_dead_letters(queue)).await?;
+            self.queue_manager().delete_queue(queue).await
         } else {
-            let if_unused = false;
-            let if_empty = false;
-            self.delete_queue(&queue.declared.name.local, if_unused, if_empty).await.map(drop)
+            self.delete_queue_with(&queue.declared.name.local, DeleteConditions::NONE)
+                .await
+                .map(drop)
         }
     }
 
-    /// Declares an exchange. Returns whether it is new.
-    pub async fn declare_exchange(&self, new: NewExchange<'_>) -> Result<bool> {
-        let kind = ExchangeKind::named(new.kind).ok_or_else(|| {
-            Kind::Invalid.because(format_args!("unknown exchange type '{}'", new.kind))
+    /// Declares an exchange for the client. Returns whether it is new.
+    pub async fn declare_exchange(&self, new_exchange: NewExchange<'_>) -> Result<bool> {
+        let kind = ExchangeKind::named(new_exchange.kind).ok_or_else(|| {
+            Kind::Invalid.because(format_args!("unknown exchange type '{}'", new_exchange.kind))
         })?;
-        self.require_on_exchange(Action::Create, new.name)?;
+        self.require_on_exchange(Action::Create, new_exchange.name)?;
 
-        let NewExchange { name, is_durable, is_auto_delete, is_internal, .. } = new;
+        let NewExchange { name, is_durable, is_auto_delete, is_internal, .. } = new_exchange;
         let exchange = Exchange {
-            name: self.name(name),
+            name: self.qualified_name(name),
             kind,
             is_durable,
             is_auto_delete,
             is_internal,
-            arguments: new.arguments.encoded().to_vec(),
+            arguments: new_exchange.arguments.encoded().to_vec(),
             policy: None,
         };
 
+        // An alternate exchange gets this exchange's unroutable messages, which needs the permissions of a binding.
         if let Some(alternate) = exchange.alternate() {
             self.require_on_exchange(Action::Read, name)?;
-            self.require_forwarding_to(alternate)?;
-            self.agent().require_passing_on(self.user(), &self.name(alternate), None)?;
+            self.require_forwarding_acls(alternate)?;
+            self.agent().require_forwarding_key(
+                self.user(),
+                &self.qualified_name(alternate),
+                None,
+            )?;
         }
-        self.change("DeclareExchange", name, TopologyRequest::DeclareExchange(exchange)).await
+        self.change_topology("DeclareExchange", name, TopologyRequest::DeclareExchange(exchange))
+            .await
     }
 
-    /// Deletes an exchange, if it exists.
-    pub async fn delete_exchange(&self, name: &str, if_unused: bool) -> Result<()> {
+    /// Deletes an exchange, if it exists. Of the `conditions`, only `if_unused` applies to it.
+    pub async fn delete_exchange(&self, name: &str, conditions: DeleteConditions) -> Result<()> {
         self.require_on_exchange(Action::Delete, name)?;
-        self.change(
+        self.change_topology(
             "DeleteExchange",
             name,
-            TopologyRequest::DeleteExchange { name: self.name(name), if_unused },
+            TopologyRequest::DeleteExchange {
+                name: self.qualified_name(name),
+                if_unused: conditions.if_unused,
+            },
         )
         .await
         .map(drop)
     }
 
-    /// Adds a binding if it `is_wanted`, and removes it otherwise. Returns whether anything has changed.
+    /// Adds or removes the binding from the exchange `source` to `target` with a binding `key`, if the client may read the source and write the target. Returns whether anything has changed.
     pub async fn set_binding(
         &self,
         source: &str,
         key: &str,
         target: Target,
         arguments: Table<'_>,
-        is_wanted: bool,
+        change: BindingChange,
     ) -> Result<bool> {
         match &target {
+            // Only the permission and the lock matter here; the topology deals with a missing queue.
             Target::Queue(name) => self
                 .queue(name, Action::Write)
                 .map(drop)
-                .or_else(|it| if it.is(Kind::NotFound) { Ok(()) } else { Err(it) })?,
+                .or_else(|error| if error.is(Kind::NotFound) { Ok(()) } else { Err(error) })?,
             Target::Exchange(name) => self.require_on_exchange(Action::Write, name)?,
         }
 
         self.require_on_exchange(Action::Read, source)?;
         self.require_binding_key(source, key)?;
         if let Target::Exchange(name) = &target
-            && is_wanted
+            && change == BindingChange::Bind
         {
-            self.agent().require_passing_on(self.user(), &self.name(name), None)?;
+            self.agent().require_forwarding_key(self.user(), &self.qualified_name(name), None)?;
         }
 
         if let Some(selector) = arguments.get(SELECTOR) {
             check_selector(selector.as_text().unwrap_or_default())?;
         }
         let binding = Binding {
-            source: self.name(source),
+            source: self.qualified_name(source),
             key: key.into(),
             target,
             arguments: arguments.normalized().into(),
         };
 
-        if is_wanted {
-            self.change("Bind", source, TopologyRequest::Bind(binding)).await
-        } else {
-            self.change("Unbind", source, TopologyRequest::Unbind(binding)).await
+        match change {
+            BindingChange::Bind => {
+                self.change_topology("Bind", source, TopologyRequest::Bind(binding)).await
+            }
+            BindingChange::Unbind => {
+                self.change_topology("Unbind", source, TopologyRequest::Unbind(binding)).await
+            }
         }
     }
 
-    /// The bindings that lead to a queue.
+    /// Returns the bindings that lead to a queue.
     #[must_use]
+    #[deprecated = "RN:pub:9416531:bindings_of:bindings_to"]
     pub fn bindings_of(&self, queue: &Queue) -> Vec<Arc<Binding>> {
         let image = self.agent().gateway().image();
         let name = &queue.declared.name;
@@ -607,6 +712,6 @@ impl HostConnection {
 }
 
 /// The counts of a queue, which are zero if another client has deleted it meanwhile.
-fn or_empty(depth: Result<Depth>) -> Result<Depth> {
+fn zero_if_deleted(depth: Result<Depth>) -> Result<Depth> {
     depth.or_else(|error| if error.is(Kind::NotFound) { Ok(Depth::default()) } else { Err(error) })
 }

@@ -1,7 +1,6 @@
 //! Routes the messages of one channel, and stores them in their order.
 //!
-//! One [`Round`], a batch of messages, is in flight at a time, and the next collects what arrives meanwhile. So the order holds through a
-//! failover.
+//! One [`PublishBatch`] is in flight at a time, and the next collects what arrives meanwhile. So the order holds through a failover.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -26,208 +25,226 @@ use records::Timestamp;
 use super::connection::HostConnection;
 use crate::driver::dead_letters;
 use crate::driver::delays::Delay;
-use crate::driver::denials::RouteCheck;
-use crate::driver::round::{
-    MissCause, Report, Round, check_keys, keys_of, parse_reply_address, route,
+use crate::driver::publish_batch::{
+    MissCause, PublishBatch, StoreResult, parse_reply_address, route_message, routing_keys,
+    validate_routing_keys,
 };
-use crate::driver::traffic::Event;
+use crate::driver::route_acls::RouteAclCheck;
+use crate::driver::traffic::MessageEvent;
 use crate::limits::{PROPERTIES_BYTES_MAX, PUBLISHER_BYTES_MAX};
 use crate::message::{Message, expiration_ms};
-use crate::metrics::{DropReason, FULL, PUBLISHED};
+use crate::metrics::{DropReason, PUBLISHED, QUEUE_FULL_DETAIL};
 
-/// Publishes messages, which it numbers from 1.
+/// Publishes the messages of one channel. It gives them sequence numbers, from 1.
 pub struct Publisher {
     pub(crate) connection: HostConnection,
-    pub(crate) flow: Flow,
-    last: u64,
-    /// The numbers of the unreported messages that have to reach a queue.
-    mandatory: VecDeque<u64>,
-    waiting: VecDeque<WaitingRound>,
-    storing: Option<StoringRound>,
-    /// The number of the last message whose outcome is reported.
-    reported: u64,
+    pub(crate) write_flow: Flow,
+    last_sequence: u64,
+    /// The sequence numbers of the unreported messages that have to reach a queue.
+    mandatory_sequences: VecDeque<u64>,
+    waiting_batches: VecDeque<WaitingBatch>,
+    in_flight_batch: Option<InFlightBatch>,
+    /// The sequence number of the last message whose outcome is reported.
+    reported_sequence: u64,
 }
 
-/// A round that still collects messages, or waits for its turn.
-struct WaitingRound {
-    round: Round,
-    /// The publisher's number for each record of the round.
-    numbers: Vec<u64>,
+/// A batch that still collects messages, or waits until the one before it is stored.
+struct WaitingBatch {
+    batch: PublishBatch,
+    /// The sequence number for each record of the batch.
+    sequences: Vec<u64>,
 }
 
-/// The round that is being stored.
-struct StoringRound {
+/// The batch that is being stored.
+struct InFlightBatch {
     /// The lock is never taken. It lets the owner's futures hold references to the publisher.
-    report: Mutex<BoxFuture<'static, Report>>,
-    /// The publisher's number for each record of the round.
-    numbers: Vec<u64>,
+    result: Mutex<BoxFuture<'static, StoreResult>>,
+    /// The sequence number for each record of the batch.
+    sequences: Vec<u64>,
     bytes: usize,
 }
 
-/// What became of the messages up to a number.
+/// What became of the messages up to a sequence number.
 #[derive(Debug)]
+#[deprecated = "RN:pub:7588725:Progress:PublishProgress"]
 pub struct Progress {
-    /// All messages up to this number are in their queues, except those in `refused`.
+    /// All messages up to this sequence number are in their queues, except those in `rejected`.
+    #[deprecated = "RN:pub:8998433:through:last_sequence"]
     pub through: u64,
-    /// A queue has refused these messages, or may not have them. They are in order.
+    /// A queue has rejected these messages, or may not have them. They are in order.
+    #[deprecated = "RN:pub:6971158:refused:rejected"]
     pub refused: Vec<u64>,
     /// Why some messages may be missing. A full queue is no error.
     pub error: Option<Error>,
 }
 
 impl Publisher {
-    /// A publisher that has published nothing.
+    /// Creates a publisher for one channel of a connection.
     #[must_use]
     pub fn new(connection: HostConnection) -> Publisher {
-        let flow = connection.flow().part();
+        let write_flow = connection.flow().part();
         Publisher {
             connection,
-            flow,
-            last: 0,
-            mandatory: VecDeque::new(),
-            waiting: VecDeque::new(),
-            storing: None,
-            reported: 0,
+            write_flow,
+            last_sequence: 0,
+            mandatory_sequences: VecDeque::new(),
+            waiting_batches: VecDeque::new(),
+            in_flight_batch: None,
+            reported_sequence: 0,
         }
     }
 
-    /// The number of the last message.
+    /// The sequence number of the last message.
     #[must_use]
+    #[deprecated = "RN:pub:2827761:last:last_sequence"]
     pub fn last(&self) -> u64 {
-        self.last
+        self.last_sequence
     }
 
     /// The memory of the messages that are not stored yet.
     #[must_use]
+    #[deprecated = "RN:pub:1596310:bytes:pending_bytes"]
     pub fn bytes(&self) -> usize {
-        let waiting: usize = self.waiting.iter().map(|it| it.round.bytes()).sum();
-        waiting + self.storing.as_ref().map_or(0, |it| it.bytes)
+        let waiting: usize =
+            self.waiting_batches.iter().map(|waiting| waiting.batch.memory_bytes()).sum();
+        waiting + self.in_flight_batch.as_ref().map_or(0, |storing| storing.bytes)
     }
 
     /// Whether further messages should wait until some are stored.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        !self.waiting.is_empty() && self.bytes() >= PUBLISHER_BYTES_MAX
+        !self.waiting_batches.is_empty() && self.bytes() >= PUBLISHER_BYTES_MAX
     }
 
     /// Whether all messages are reported.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.reported == self.last
+        self.reported_sequence == self.last_sequence
     }
 
-    /// Whether its messages wait for room on a disk. Nothing that can make room should wait for them.
+    /// Whether the publisher's messages wait for free disk space. Nothing that can free some should wait for them.
     #[must_use]
+    #[deprecated = "RN:pub:6214010:is_held:is_waiting_for_disk"]
     pub fn is_held(&self) -> bool {
-        self.flow.is_held()
+        self.write_flow.is_held()
     }
 
-    /// Routes a message. Returns whether a queue gets it. A message that fails gets no number.
+    /// Routes a message, and queues it for [`Publisher::poll`] to store. Returns whether any queue gets it. A message that fails gets no sequence number.
     pub fn publish(&mut self, message: &Message<'_>) -> Result<bool> {
-        let waiting = &mut self.waiting;
-        let flow = &self.flow;
-        let number = self.last + 1;
-        let is_routed = route_into(&self.connection, flow, message, move |records| {
-            if waiting.back().is_none_or(|it| !it.round.has_room_for(message)) {
-                waiting.push_back(WaitingRound {
-                    round: Round::of(flow.clone()),
-                    numbers: Vec::new(),
-                });
-            }
-            let last = waiting.len() - 1;
-            let WaitingRound { round, numbers } = &mut waiting[last];
-            numbers.extend(std::iter::repeat_n(number, records));
-            round
-        })?;
+        let waiting_batches = &mut self.waiting_batches;
+        let write_flow = &self.write_flow;
+        let sequence = self.last_sequence + 1;
+        let is_routed =
+            route_into_batch(&self.connection, write_flow, message, move |record_count| {
+                if waiting_batches.back().is_none_or(|last| !last.batch.has_capacity_for(message)) {
+                    waiting_batches.push_back(WaitingBatch {
+                        batch: PublishBatch::for_client(write_flow.clone()),
+                        sequences: Vec::new(),
+                    });
+                }
+                let last_index = waiting_batches.len() - 1;
+                let WaitingBatch { batch, sequences } = &mut waiting_batches[last_index];
+                sequences.extend(std::iter::repeat_n(sequence, record_count));
+                batch
+            })?;
 
-        self.last = number;
+        self.last_sequence = sequence;
         if !is_routed {
             let detail = format!("exchange '{}', key '{}'", message.exchange, message.key);
-            DropReason::Unroutable.count(1, DropDetails::detail(&detail));
+            DropReason::Unroutable.record_drops(1, DropDetails::detail(&detail));
         }
         Ok(is_routed)
     }
 
-    /// Like [`Publisher::publish`]. The message is refused later if all its queues are deleted before they have it.
+    /// Like [`Publisher::publish`]. The message is reported as rejected later if all its queues are deleted before they have it.
     pub fn publish_mandatory(&mut self, message: &Message<'_>) -> Result<bool> {
         let is_routed = self.publish(message)?;
         if is_routed {
-            self.mandatory.push_back(self.last);
+            self.mandatory_sequences.push_back(self.last_sequence);
         }
         Ok(is_routed)
     }
 
     /// Fails if [`Publisher::publish`] would. A transaction can ask this when a message arrives.
+    #[deprecated = "RN:pub:7113118:check:validate_message"]
     pub fn check(&self, message: &Message<'_>) -> Result<()> {
         let image = self.connection.agent().gateway().image();
-        admit(&self.connection, &image, message, &message.parsed()).map(drop)
+        validate_and_authorize(&self.connection, &image, message, &message.parsed()).map(drop)
     }
 
-    /// Stores the messages. It is pending while there is nothing to report.
+    /// Stores the published messages, one batch at a time. Ready with the outcome of each batch: up to which sequence number messages are done, and which of them were rejected. Pending while there is nothing to report.
     pub fn poll(&mut self, context: &mut Context<'_>) -> Poll<Progress> {
-        if self.storing.is_none()
-            && let Some(WaitingRound { round, numbers }) = self.waiting.pop_front()
+        if self.in_flight_batch.is_none()
+            && let Some(WaitingBatch { batch, sequences }) = self.waiting_batches.pop_front()
         {
-            let bytes = round.bytes();
-            let report = Mutex::new(store(self.connection.clone(), round, bytes).boxed());
-            self.storing = Some(StoringRound { report, numbers, bytes });
+            let bytes = batch.memory_bytes();
+            let result = Mutex::new(store_batch(self.connection.clone(), batch, bytes).boxed());
+            self.in_flight_batch = Some(InFlightBatch { result, sequences, bytes });
         }
 
-        let mut refused = Vec::new();
+        let mut rejected = Vec::new();
         let mut error = None;
-        if let Some(StoringRound { report, numbers, .. }) = &mut self.storing {
-            let report = ready!(report.get_mut().poll_unpin(context));
-            refused.extend(
-                report
+        if let Some(InFlightBatch { result, sequences, .. }) = &mut self.in_flight_batch {
+            let result = ready!(result.get_mut().poll_unpin(context));
+            rejected.extend(
+                result
                     .missed
                     .iter()
-                    .filter_map(|copy| numbers.get(copy.number.unsigned_abs() as usize)),
+                    .filter_map(|copy| sequences.get(copy.number.unsigned_abs() as usize)),
             );
 
             // The misses that no full queue explains are direct replies.
-            let mut replies = report.missed.iter().filter(|it| it.cause == MissCause::Full).count();
-            for (queue, messages) in &report.full {
-                DropReason::count_refused(*messages, &queue.declared.name);
-                replies = replies.saturating_sub(*messages);
+            let mut missed_replies =
+                result.missed.iter().filter(|copy| copy.cause == MissCause::Full).count();
+            for (queue, rejected_count) in &result.full {
+                DropReason::record_rejected_by_full_queue(*rejected_count, &queue.declared.name);
+                missed_replies = missed_replies.saturating_sub(*rejected_count);
             }
-            DropReason::Full.count(replies, DropDetails::detail(FULL));
+            DropReason::Full.record_drops(missed_replies, DropDetails::detail(QUEUE_FULL_DETAIL));
 
-            if !report.deleted.is_empty() {
-                let is_mandatory = |number: &u64| self.mandatory.binary_search(number).is_ok();
-                refused.extend(without_queue(&report, numbers).filter(is_mandatory));
+            if !result.deleted.is_empty() {
+                let is_mandatory =
+                    |sequence: &u64| self.mandatory_sequences.binary_search(sequence).is_ok();
+                rejected.extend(messages_without_queue(&result, sequences).filter(is_mandatory));
             }
-            refused.sort_unstable();
-            refused.dedup();
-            numbers.dedup();
-            PUBLISHED.fetch_add((numbers.len() - refused.len()) as u64, Relaxed);
-            error = report.error;
-            self.storing = None;
+            rejected.sort_unstable();
+            rejected.dedup();
+            // A message can have several records, such as a delayed copy.
+            sequences.dedup();
+            PUBLISHED.fetch_add((sequences.len() - rejected.len()) as u64, Relaxed);
+            error = result.error;
+            self.in_flight_batch = None;
         } else if self.is_idle() {
             return Poll::Pending;
         }
 
-        self.reported = self
-            .waiting
+        // Unroutable messages are in no batch, so everything before the next waiting message is done.
+        self.reported_sequence = self
+            .waiting_batches
             .front()
-            .and_then(|it| it.numbers.first())
-            .map_or(self.last, |next| next - 1);
-        self.mandatory.drain(..self.mandatory.partition_point(|number| *number <= self.reported));
-        Poll::Ready(Progress { through: self.reported, refused, error })
+            .and_then(|waiting| waiting.sequences.first())
+            .map_or(self.last_sequence, |next| next - 1);
+        self.mandatory_sequences.drain(
+            ..self
+                .mandatory_sequences
+                .partition_point(|sequence| *sequence <= self.reported_sequence),
+        );
+        Poll::Ready(Progress { through: self.reported_sequence, refused: rejected, error })
     }
 }
 
-/// The messages whose queues were all deleted. `numbers` has the message of each record.
-fn without_queue(report: &Report, numbers: &[u64]) -> impl Iterator<Item = u64> {
+/// Returns the sequence numbers of the published messages whose queues were all deleted. `sequences` has that of each record in the stored batch.
+fn messages_without_queue(result: &StoreResult, sequences: &[u64]) -> impl Iterator<Item = u64> {
     let mut has_queue = std::collections::BTreeMap::<u64, bool>::new();
-    for (record, is_there) in report.copies() {
-        if let Some(number) = numbers.get(record.unsigned_abs() as usize) {
-            *has_queue.entry(*number).or_default() |= is_there;
+    for (record_index, queue_exists) in result.stored_copies() {
+        if let Some(sequence) = sequences.get(record_index.unsigned_abs() as usize) {
+            *has_queue.entry(*sequence).or_default() |= queue_exists;
         }
     }
-    has_queue.into_iter().filter(|(_, has_queue)| !has_queue).map(|(number, _)| number)
+    has_queue.into_iter().filter(|(_, has_queue)| !has_queue).map(|(sequence, _)| sequence)
 }
 
-/// The header that names the publisher of a delayed message, whose denials count when it is due.
+/// Builds the record header that names the publisher of a delayed message. That user's deny ACLs are checked again when the message is due. `None` on a broker without authentication.
 fn author_header(
     connection: &HostConnection,
     message: &Message<'_>,
@@ -245,115 +262,140 @@ fn author_header(
     ))
 }
 
-/// Routes a message, and adds it to a round with its queues. `round` supplies that round, given the number of records that the message
-/// takes. Returns false if the message is unroutable, and does not call `round` then.
-pub(crate) fn route_into<'a>(
+/// Validates and routes a client's message, and adds it to a publish batch with its target queues. Returns false if the message is unroutable.
+///
+/// A message can take up to three records: a plain one, a delayed one, and a copy for MQTT subscribers. `batch_for` supplies the batch, given their number. It is not called for an unroutable message.
+pub(crate) fn route_into_batch<'a>(
     connection: &HostConnection,
-    flow: &Flow,
+    write_flow: &Flow,
     message: &Message<'_>,
-    round: impl FnOnce(usize) -> &'a mut Round,
+    batch_for: impl FnOnce(usize) -> &'a mut PublishBatch,
 ) -> Result<bool> {
     let properties =
-        Properties::parse(&message.properties).map_err(|it| Kind::Invalid.because(it))?;
+        Properties::parse(&message.properties).map_err(|error| Kind::Invalid.because(error))?;
     let gateway = connection.agent().gateway();
     let image = gateway.image();
-    let (exchange, keys) = admit(connection, &image, message, &properties)?;
+    let (exchange, keys) = validate_and_authorize(connection, &image, message, &properties)?;
 
     // The bindings of a node that is cut off may be out of date.
     Kind::Unavailable.unless(
-        !connection.routing().node().is_cut_off(),
+        !connection.queue_manager().node().is_cut_off(),
         "the node cannot reach a majority of the cluster",
     )?;
-    flow.require_epoch()?;
+    write_flow.require_epoch()?;
 
-    let reply = if message.exchange.is_empty() { parse_reply_address(message.key) } else { None };
-    let mut queues = route(image.topology(), exchange, &keys, &properties, message.jms);
+    let reply_address =
+        if message.exchange.is_empty() { parse_reply_address(message.key) } else { None };
+    let mut queues = route_message(image.topology(), exchange, &keys, &properties, message.jms);
     let is_on_compacted_topic = |queue: &Queue| {
         !queue.owns_topic
-            && gateway.topic_config(queue.topic).is_some_and(|it| it.log.cleanup.compact)
+            && gateway.topic_config(queue.topic).is_some_and(|config| config.log.cleanup.compact)
     };
+    // The default exchange gives all messages of a queue the same record key.
     if message.exchange.is_empty()
-        && let Some(queue) = queues.iter().find(|it| is_on_compacted_topic(it))
+        && let Some(queue) = queues.iter().find(|queue| is_on_compacted_topic(queue))
     {
         let name = &queue.declared.name;
         return Err(Kind::Conflict.because(format_args!("the topic of queue {name} is compacted, and would keep only one message of the default exchange")));
     }
 
-    let for_mqtt = mqtt_copy(connection, &image, message);
-    connection.traffic().count_message(exchange, &queues);
+    let mqtt_target = mqtt_copy_target(connection, &image, message);
+    connection.traffic().count_published(exchange, &queues);
     // The address of a direct reply is a secret, so it must not show up in the activity of the connection.
-    if reply.is_none() {
-        connection.note_target(message.exchange, message.key);
-        if queues.is_empty() && for_mqtt.is_none() {
-            connection.traffic().count(Event::Unroutable, 1);
+    if reply_address.is_none() {
+        connection.record_publish_target(message.exchange, message.key);
+        if queues.is_empty() && mqtt_target.is_none() {
+            connection.traffic().count(MessageEvent::Unroutable, 1);
             return Ok(false);
         }
     }
 
     // Consumers must not see BCC. Its keys stay with the message only if a dead letter may need them.
-    let keeps_routing_keys =
-        |it: &QueueArguments| it.dead_letter_exchange.is_some() && it.dead_letter_key.is_none();
-    let (shown, blind, without_blind);
+    let keeps_routing_keys = |arguments: &QueueArguments| {
+        arguments.dead_letter_exchange.is_some() && arguments.dead_letter_key.is_none()
+    };
+    let (visible_headers, encrypted, message_without_bcc);
     let (message, properties) = match properties.header("BCC") {
         None => (message, properties),
         Some(_) => {
-            let headers = |is_blind: bool| -> TableBuilder {
-                let all = properties.headers.into_iter().flatten();
-                all.filter(|(name, _)| (*name == b"BCC") == is_blind).collect()
+            let headers = |select_bcc: bool| -> TableBuilder {
+                let all_headers = properties.headers.into_iter().flatten();
+                all_headers.filter(|(name, _)| (*name == b"BCC") == select_bcc).collect()
             };
-            shown = headers(false);
-            let seal = || {
-                let plain =
+            visible_headers = headers(false);
+            let encrypt = || {
+                let encoded_bcc =
                     Properties { headers: Some(headers(true).table()), ..Properties::default() }
                         .encode();
-                connection.routing().seal_blind_keys(image.topology(), &plain)
+                connection.queue_manager().encrypt_bcc_keys(image.topology(), &encoded_bcc)
             };
-            blind = queues.iter().any(|it| keeps_routing_keys(&it.rules)).then(seal).transpose()?;
-            let blind_keys = blind.as_deref();
-            let properties = Properties { headers: Some(shown.table()), ..properties };
-            without_blind =
-                Message { properties: properties.encode().into(), blind_keys, ..message.clone() };
-            (&without_blind, properties)
+            encrypted = queues
+                .iter()
+                .any(|queue| keeps_routing_keys(&queue.rules))
+                .then(encrypt)
+                .transpose()?;
+            let encrypted_bcc = encrypted.as_deref();
+            let properties = Properties { headers: Some(visible_headers.table()), ..properties };
+            message_without_bcc = Message {
+                properties: properties.encode().into(),
+                blind_keys: encrypted_bcc,
+                ..message.clone()
+            };
+            (&message_without_bcc, properties)
         }
     };
 
-    let delay = Delay::split(image.topology(), exchange, &keys, message, &properties, &mut queues);
-    let has_undelayed_target = !queues.is_empty() || reply.is_some();
-    let round = round(
+    let delay = Delay::split_off_delayed(
+        image.topology(),
+        exchange,
+        &keys,
+        message,
+        &properties,
+        &mut queues,
+    );
+    let has_undelayed_target = !queues.is_empty() || reply_address.is_some();
+    let publish_batch = batch_for(
         usize::from(has_undelayed_target)
             + usize::from(delay.is_some())
-            + usize::from(for_mqtt.is_some()),
+            + usize::from(mqtt_target.is_some()),
     );
     let now = Timestamp(gateway.env().clock.latest_ms());
 
     if has_undelayed_target {
         let author = message.due_ms.and_then(|_| author_header(connection, message));
-        let number = round.add(message, now, &properties, author.as_slice());
-        if let Some(address) = reply {
-            round.reply_to(number, address);
+        let record_index = publish_batch.push_message(message, now, &properties, author.as_slice());
+        if let Some(address) = reply_address {
+            publish_batch.add_direct_reply(record_index, address);
         }
-        round.send_to(number, &image, &queues, message.key);
+        publish_batch.add_target_queues(record_index, &image, &queues, message.key);
     }
 
     if let Some(delay) = delay {
-        let number = delay.add(round, message, now, author_header(connection, message).as_slice());
-        round.send_to(number, &image, &delay.queues, message.key);
+        let record_index = delay.add_to_batch(
+            publish_batch,
+            message,
+            now,
+            author_header(connection, message).as_slice(),
+        );
+        publish_batch.add_target_queues(record_index, &image, &delay.queues, message.key);
     }
 
-    if let Some((target, key)) = for_mqtt {
-        let number = round.add(
+    if let Some((target, key)) = mqtt_target {
+        let record_index = publish_batch.push_message(
             &Message { key: &key, due_ms: None, ..message.clone() },
             now,
             &properties,
             &[],
         );
-        round.send_to(number, &image, &[&target], &key);
+        publish_batch.add_target_queues(record_index, &image, &[&target], &key);
     }
     Ok(true)
 }
 
-/// The topic and the key under which MQTT's subscribers get a message of `amq.topic`. Without the topic, nobody has subscribed yet.
-fn mqtt_copy(
+/// Finds where MQTT subscribers get a message that is published to `amq.topic`: the Kafka topic of its MQTT topic mapping, wrapped as a queue without a name, and the record key.
+///
+/// `None` for other exchanges, if an ACL denies the MQTT topic, or if the Kafka topic does not exist because nobody has subscribed yet.
+fn mqtt_copy_target(
     connection: &HostConnection,
     image: &Image,
     message: &Message<'_>,
@@ -364,39 +406,46 @@ fn mqtt_copy(
 
     let agent = connection.agent();
     let config = connection.agent().gateway().config();
-    let name = config.mqtt.name_of_key(message.key)?;
-    let rule = config.mqtt.rule_for(&name);
-    let who = (agent.caller().principal(), agent.caller().address(), "");
-    let decision = agent.gateway().guard().explain_names(who, Action::Write, (&name, &rule.topic));
+    let mqtt_topic = config.mqtt.name_of_key(message.key)?;
+    let mapping = config.mqtt.rule_for(&mqtt_topic);
+    let identity = (agent.caller().principal(), agent.caller().address(), "");
+    let decision = agent.gateway().guard().explain_names(
+        identity,
+        Action::Write,
+        (&mqtt_topic, &mapping.topic),
+    );
     let is_denied = matches!(decision, Decision::Rule(acl) if !acl.allows);
     if is_denied {
         return None;
     }
 
-    let topic = image.topic(&rule.topic)?;
+    let log_topic = image.topic(&mapping.topic)?;
 
-    let declared = Declaration {
-        name: connection.name(""),
+    let declaration = Declaration {
+        name: connection.qualified_name(""),
         is_durable: true,
         is_auto_delete: false,
         owner: None,
         arguments: Vec::new(),
     };
-    Some((Arc::new(Queue::on(topic.id, declared)), name.strip_prefix(&*rule.prefix)?.to_owned()))
+    Some((
+        Arc::new(Queue::on(log_topic.id, declaration)),
+        mqtt_topic.strip_prefix(&*mapping.prefix)?.to_owned(),
+    ))
 }
 
 /// Validates a message, and checks that the client may publish it. Returns its exchange and its routing keys.
-fn admit<'a, 'b>(
+fn validate_and_authorize<'a, 'b>(
     connection: &HostConnection,
     image: &'b Image,
     message: &Message<'a>,
     properties: &Properties<'a>,
 ) -> Result<(&'b Exchange, Vec<&'a str>)> {
-    let keys = keys_of(message.key, properties);
-    check_keys(&keys)?;
-    let has_room = message.properties.len() <= PROPERTIES_BYTES_MAX;
+    let keys = routing_keys(message.key, properties);
+    validate_routing_keys(&keys)?;
+    let properties_fit = message.properties.len() <= PROPERTIES_BYTES_MAX;
     Kind::TooLarge.unless(
-        has_room,
+        properties_fit,
         format_args!("the properties of a message take at most {PROPERTIES_BYTES_MAX} bytes"),
     )?;
 
@@ -404,16 +453,18 @@ fn admit<'a, 'b>(
         // The address of a direct reply is a secret, so knowing it is permission enough.
         "" => keys
             .iter()
-            .filter(|it| parse_reply_address(it).is_none())
-            .try_for_each(|it| connection.require_sending_to(it))?,
+            .filter(|key| parse_reply_address(key).is_none())
+            .try_for_each(|key| connection.require_sending_to(key))?,
         exchange => connection.require_on_exchange(Action::Write, exchange)?,
     }
 
     for name in ["CC", "BCC"] {
-        let kind = properties.header(name).map_or("array", |it| it.type_name());
+        let header_type = properties.header(name).map_or("array", |value| value.type_name());
         Kind::Invalid.unless(
-            kind == "array",
-            format_args!("invalid message: {{unacceptable_type_in_header,\"{name}\",{kind}}}"),
+            header_type == "array",
+            format_args!(
+                "invalid message: {{unacceptable_type_in_header,\"{name}\",{header_type}}}"
+            ),
         )?;
     }
 
@@ -427,18 +478,20 @@ fn admit<'a, 'b>(
     }
 
     let exchange = image.topology().exchange(connection.host(), message.exchange);
-    let exchange = exchange
-        .ok_or_else(|| TopologyRefusal::no("exchange", &connection.name(message.exchange)))?;
+    let exchange = exchange.ok_or_else(|| {
+        TopologyRefusal::no("exchange", &connection.qualified_name(message.exchange))
+    })?;
     Kind::Denied.unless(
         !exchange.is_internal,
         format_args!("cannot publish to internal exchange {}", exchange.name),
     )?;
-    connection.require_keys(image.topology(), exchange, &keys)?;
+    connection.require_publish_keys(image.topology(), exchange, &keys)?;
 
+    // The message must not reach a queue through bindings or dead letters if an ACL denies the publisher that.
     if let Some(caller) = connection.agent().sender() {
-        let routing = connection.routing();
-        let route_check = RouteCheck {
-            routing,
+        let queue_manager = connection.queue_manager();
+        let route_check = RouteAclCheck {
+            routing: queue_manager,
             topology: image.topology(),
             exchange,
             keys: &keys,
@@ -446,7 +499,7 @@ fn admit<'a, 'b>(
             jms: message.jms,
         };
         if let Err(denial) = route_check.check_publisher(caller.who()) {
-            routing.remote.guard.denied(
+            queue_manager.internal_client.guard.denied(
                 caller,
                 "write",
                 &format!("exchange {}", exchange.name),
@@ -458,16 +511,20 @@ fn admit<'a, 'b>(
     expiration_ms(properties).map(|_| (&**exchange, keys))
 }
 
-/// Pays the produce quota, stores a round, and dead-letters the messages that full queues have refused.
-async fn store(connection: HostConnection, round: Round, bytes: usize) -> Report {
+/// Waits for the produce quota, stores a publish batch, and dead-letters the messages that full queues have rejected. Copies that a recovery may have discarded meanwhile count as missed.
+async fn store_batch(
+    connection: HostConnection,
+    publish_batch: PublishBatch,
+    bytes: usize,
+) -> StoreResult {
     connection.agent().pay(QuotaKind::Produce, bytes).await;
-    let mut report = round.store(connection.routing().clone()).await;
-    if !report.overflow.is_empty() {
-        Box::pin(dead_letters::of_overflow(
-            connection.routing(),
-            std::mem::take(&mut report.overflow),
+    let mut result = publish_batch.store(connection.queue_manager().clone()).await;
+    if !result.overflow.is_empty() {
+        Box::pin(dead_letters::dead_letter_overflow(
+            connection.queue_manager(),
+            std::mem::take(&mut result.overflow),
         ))
         .await;
     }
-    report.confirm(connection.routing())
+    result.check_for_recoveries(connection.queue_manager())
 }

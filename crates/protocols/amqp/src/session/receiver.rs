@@ -1,13 +1,12 @@
 //! The subscriptions of one channel, and the messages that its client has not settled.
 //!
-//! Each subscription has a task, which is a member at the dispatchers of its queue. Those tasks and the channel share one
-//! [`ChannelState`] behind a lock that is never held across a wait.
+//! Each subscription has a task, which attaches a consumer to the dispatchers of its queue. Those tasks and the channel share one [`ChannelState`] behind a lock that is never held across a wait.
 //!
 //! A message without an acknowledgement is done exactly when the socket has its last byte. So a receiver follows the output of
 //! its connection, also while it waits for something else.
 
 mod events;
-mod following;
+mod partition_tasks;
 mod state;
 mod subscription;
 
@@ -24,11 +23,11 @@ use env::clock::{Deadline, Timer, timeout};
 use listeners::Outlet;
 
 pub use self::events::{Allowance, Delivery, Event, Subscription};
-use self::state::{ChannelState, Shared};
-use self::subscription::SubscriptionState;
+use self::state::{ChannelState, SharedChannelState};
+use self::subscription::{Phase, SubscriptionState};
 use super::connection::HostConnection;
 use crate::driver::rpc::{Outcome, SubscriptionOptions};
-use crate::driver::traffic::Event as Counted;
+use crate::driver::traffic::MessageEvent as Counted;
 use crate::limits::GETTERS_MAX;
 use crate::limits::STALL_TIME;
 use crate::limits::SUBSCRIPTIONS_MAX;
@@ -38,7 +37,7 @@ use gateway::limits::CALL_TIME_MAX;
 use gateway::{Kind, Result};
 
 /// How long a closing channel keeps its consumers, so that its fetched messages are back first.
-const REQUEUE_WAIT: Duration = Duration::from_secs(1);
+const REQUEUE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A client's outcome for some of its messages.
 #[derive(Clone, Debug)]
@@ -48,77 +47,78 @@ pub struct Settlement {
     /// What becomes of the messages.
     pub outcome: Outcome,
     /// If set, only the messages of this subscription are settled.
+    #[deprecated = "RN:pub:5372122:only:only_subscription"]
     pub only: Option<Subscription>,
 }
 
-/// Receives from queues. Dropping it puts back all that is not settled.
+/// Receives messages from queues for one channel. Dropping it requeues all that is not settled.
 pub struct Receiver {
     connection: HostConnection,
-    outlet: Outlet,
-    shared: Arc<Shared>,
+    writer: Outlet,
+    shared: Arc<SharedChannelState>,
     /// The subscriptions behind [`Receiver::get`], the last used one last.
-    getters: Vec<Getter>,
+    get_subscriptions: Vec<GetSubscription>,
     /// Runs while messages wait or are not settled.
     timer: Option<Timer>,
 }
 
 /// The subscription that serves `basic.get` for one queue.
-struct Getter {
+struct GetSubscription {
     queue_id: u64,
     subscription: Subscription,
 }
 
 impl Receiver {
-    /// A receiver without subscriptions. Its deliveries are written to `outlet`.
+    /// Creates a receiver without subscriptions. Its deliveries are written to `writer`.
     #[must_use]
-    pub fn new(connection: HostConnection, outlet: Outlet) -> Receiver {
-        let shared = Arc::new(Shared::new(connection.traffic().clone()));
-        Receiver { connection, outlet, shared, getters: Vec::new(), timer: None }
+    pub fn new(connection: HostConnection, writer: Outlet) -> Receiver {
+        let shared = Arc::new(SharedChannelState::new(connection.traffic().clone()));
+        Receiver { connection, writer, shared, get_subscriptions: Vec::new(), timer: None }
     }
 
-    /// Returns a function that gives the present figures of its consumers.
+    /// Returns a function that gives the channel's current consumers and counts, for monitoring.
     #[cfg(feature = "amqp")]
-    pub(crate) fn observe(
+    pub(crate) fn stats_reader(
         &self,
     ) -> Box<dyn Fn() -> crate::driver::clients::ChannelView + Send + Sync> {
         let shared = self.shared.clone();
         Box::new(move || shared.lock().view())
     }
 
-    /// Waits until a condition holds.
-    async fn until<T>(
+    /// Waits until `probe` returns a value for the channel's state, or fails after a timeout. Meanwhile, deliveries without acknowledgements are settled as the socket takes them.
+    async fn wait_for<T>(
         &self,
         mut probe: impl FnMut(&mut ChannelState) -> Option<T> + Send,
     ) -> Result<T> {
         let waiting = poll_fn(|context| {
             let mut state = self.shared.lock();
-            self.follow_output(&mut state, context);
-            probe(&mut state).map_or_else(|| state.wait(context), Poll::Ready)
+            self.settle_sent_deliveries(&mut state, context);
+            probe(&mut state).map_or_else(|| state.register_waker(context), Poll::Ready)
         });
         timeout(CALL_TIME_MAX, waiting)
             .await
             .ok_or_else(|| Kind::TimedOut.because("the leader of the queue does not answer"))
     }
 
-    /// Settles the deliveries that the socket has got, and watches the output while others wait for it.
-    fn follow_output(&self, state: &mut ChannelState, context: &Context<'_>) {
+    /// Settles the no-ack deliveries that the socket has taken. If others remain, the task is woken when the socket takes more.
+    fn settle_sent_deliveries(&self, state: &mut ChannelState, context: &Context<'_>) {
         if state.has_unsent() {
-            state.follow_output(self.outlet.handed());
+            state.settle_sent_deliveries(self.writer.handed());
         }
         if state.has_unsent() {
-            self.outlet.watch(context);
+            self.writer.watch(context);
         }
     }
 
-    /// Begins to consume a queue.
+    /// Begins to consume the queue `name`, and waits until a consumer is attached to the leader of each partition. Returns the id of the subscription.
     pub async fn subscribe(
         &mut self,
         name: &str,
         options: SubscriptionOptions,
-        allowance: Allowance,
+        flow_control: Allowance,
     ) -> Result<Subscription> {
         let queue = self.connection.queue(name, Action::Read)?;
-        let routing = self.connection.routing().clone();
+        let queue_manager = self.connection.queue_manager().clone();
         if let Some(selector) = &options.selector {
             check_selector(selector)?;
         }
@@ -132,36 +132,46 @@ impl Receiver {
                 queue.rules.kind.name()
             ),
         )?;
-        self.note_read(&queue);
+        self.record_read_activity(&queue);
 
         let is_consumer = !options.is_transient;
-        let id = self.add(SubscriptionState::new(Some(queue.clone()), options, allowance))?;
-        routing.remote.spawn(following::run(
+        let id = self.register_subscription(SubscriptionState::new(
+            Some(queue.clone()),
+            options,
+            flow_control,
+        ))?;
+        queue_manager.internal_client.spawn(partition_tasks::run_subscription(
             self.connection.clone(),
             self.shared.clone(),
             id,
             queue.clone(),
         ));
 
-        let attached = self.until(|state| state.attachment(id)).await;
-        if let Err(error) = attached.and_then(|it| it) {
-            self.shared.lock().stop(id);
+        let attach_result = self.wait_for(|state| state.attach_result(id)).await;
+        if let Err(error) = attach_result.and_then(|result| result) {
+            self.shared.lock().stop_subscription(id);
             return Err(error);
         }
+        // The metadata records the first consumer, so that any later leader deletes the queue once it has none.
         if is_consumer && queue.declared.is_auto_delete && queue.declared.owner.is_none() {
-            Box::pin(routing.change_topology(TopologyRequest::NoteConsumer(queue.topic, queue.id)))
-                .await?;
+            Box::pin(
+                queue_manager.change_topology(TopologyRequest::NoteConsumer(queue.topic, queue.id)),
+            )
+            .await?;
         }
         Ok(id)
     }
 
     /// Registers a subscription, unless the channel has too many.
-    fn add(&mut self, mut subscription: SubscriptionState) -> Result<Subscription> {
-        let image = self.connection.routing().node().image();
+    fn register_subscription(
+        &mut self,
+        mut subscription: SubscriptionState,
+    ) -> Result<Subscription> {
+        let image = self.connection.queue_manager().node().image();
         subscription.topic = subscription
             .queue
             .as_ref()
-            .and_then(|it| Some(image.topic_by_id(it.topic)?.name.clone()));
+            .and_then(|queue| Some(image.topic_by_id(queue.topic)?.name.clone()));
         let mut state = self.shared.lock();
         Kind::Busy.unless(
             state.subscription_count() < SUBSCRIPTIONS_MAX,
@@ -170,29 +180,39 @@ impl Receiver {
         Ok(state.add(subscription))
     }
 
-    /// Begins to consume direct replies. Also returns the routing key for them.
+    /// Begins to consume RabbitMQ's direct replies. Also returns the routing key for them, which has this node's id and a secret token.
     pub fn subscribe_to_replies(&mut self) -> Result<(Subscription, String)> {
-        let routing = self.connection.routing().clone();
-        let token = u128::from_le_bytes(routing.node().env.random.id());
-        let id = self.add(SubscriptionState::for_replies(token, routing.clone()))?;
-        routing.repliers.lock().insert(token, Arc::<Shared>::downgrade(&self.shared));
-        Ok((id, format!("{REPLY_QUEUE}.{}.{token:032x}", routing.node().id)))
+        let queue_manager = self.connection.queue_manager().clone();
+        let token = u128::from_le_bytes(queue_manager.node().env.random.id());
+        let id = self
+            .register_subscription(SubscriptionState::for_replies(token, queue_manager.clone()))?;
+        queue_manager
+            .reply_consumers
+            .lock()
+            .insert(token, Arc::<SharedChannelState>::downgrade(&self.shared));
+        Ok((id, format!("{REPLY_QUEUE}.{}.{token:032x}", queue_manager.node().id)))
     }
 
-    /// Ends a subscription. The client keeps the messages that it has, and gets those that are written.
+    /// Ends a subscription, and waits until the dispatchers know. The client keeps the messages that it has, and gets those that are written.
     pub async fn cancel(&mut self, id: Subscription) -> Result<()> {
-        self.shared.lock().stop(id);
+        self.shared.lock().stop_subscription(id);
         self.flush().await
     }
 
-    /// Changes how many messages a subscription gets. With `drains`, [`Event::Drained`] follows.
-    pub fn allow(&mut self, id: Subscription, allowance: Allowance, drains: bool) {
-        self.shared.lock().allow(id, allowance, drains);
+    /// Sets the prefetch count or the credit of a subscription.
+    pub fn set_flow_control(&mut self, id: Subscription, flow_control: Allowance) {
+        self.shared.lock().set_flow_control(id, flow_control, Phase::Active);
+    }
+
+    /// Sets the credit of a subscription, and lets it use that only for the messages that are ready now. [`MessageEvent::Drained`] follows.
+    pub fn drain(&mut self, id: Subscription, flow_control: Allowance) {
+        self.shared.lock().set_flow_control(id, flow_control, Phase::Draining);
     }
 
     /// Limits the messages of all subscriptions together that are not settled. Zero means no limit.
+    #[deprecated = "RN:pub:5004596:share_prefetch:set_shared_prefetch"]
     pub fn share_prefetch(&mut self, count: u32) {
-        self.shared.lock().share_prefetch(count);
+        self.shared.lock().set_shared_prefetch(count);
     }
 
     /// The limit of [`Receiver::share_prefetch`].
@@ -202,23 +222,26 @@ impl Receiver {
     }
 
     /// Records activity on the queue's topic.
-    fn note_read(&self, queue: &broker::topology::Queue) {
+    fn record_read_activity(&self, queue: &broker::topology::Queue) {
         if let Some(topic) = self.connection.agent().gateway().image().topic_by_id(queue.topic) {
             broker::activity::note_topic(&topic.name);
         }
     }
 
-    /// Takes one message, if there is one. Also returns how many wait after it.
-    pub async fn get(&mut self, name: &str, is_settled: bool) -> Result<Option<(Delivery, i64)>> {
+    /// Handles `basic.get`: takes one message from the queue `name`, if there is one. Also returns how many wait after it. With `no_ack`, the message is settled once the socket has it.
+    ///
+    /// The subscriptions for the last few queues stay attached, so that the next call is fast.
+    pub async fn get(&mut self, name: &str, no_ack: bool) -> Result<Option<(Delivery, i64)>> {
         let queue = self.connection.queue(name, Action::Read)?;
         Kind::Invalid.unless(
             !queue.rules.is_stream(),
             format_args!("basic.get not supported by stream queues: {}", queue.declared.name),
         )?;
-        self.note_read(&queue);
+        self.record_read_activity(&queue);
 
-        let id = match self.getters.iter().position(|getter| getter.queue_id == queue.id) {
-            Some(index) => self.getters.remove(index).subscription,
+        let id = match self.get_subscriptions.iter().position(|getter| getter.queue_id == queue.id)
+        {
+            Some(index) => self.get_subscriptions.remove(index).subscription,
             None => {
                 self.subscribe(
                     name,
@@ -228,68 +251,77 @@ impl Receiver {
                 .await?
             }
         };
-        if self.getters.len() >= GETTERS_MAX {
-            self.shared.lock().stop(self.getters.remove(0).subscription);
+        if self.get_subscriptions.len() >= GETTERS_MAX {
+            self.shared.lock().stop_subscription(self.get_subscriptions.remove(0).subscription);
         }
 
         self.shared.lock().begin_get(id);
-        let now = self.connection.routing().now();
-        let got = self.until(|state| state.end_get(id, now)).await.and_then(|it| it);
-        match &got {
-            Ok(_) => self.getters.push(Getter { queue_id: queue.id, subscription: id }),
-            Err(_) => self.shared.lock().stop(id),
+        let now = self.connection.queue_manager().now();
+        let result =
+            self.wait_for(|state| state.try_complete_get(id, now)).await.and_then(|result| result);
+        match &result {
+            Ok(_) => self
+                .get_subscriptions
+                .push(GetSubscription { queue_id: queue.id, subscription: id }),
+            Err(_) => self.shared.lock().stop_subscription(id),
         }
 
-        if let Ok(got) = &got {
-            let event = match got {
+        if let Ok(result) = &result {
+            let event = match result {
                 None => Counted::FetchedNothing,
-                Some(_) if is_settled => Counted::FetchedWithoutAck,
+                Some(_) if no_ack => Counted::FetchedWithoutAck,
                 Some(_) => Counted::Fetched,
             };
-            self.connection.traffic().count_for(Some(&queue), event, 1);
+            self.connection.traffic().count_for_queue(Some(&queue), event, 1);
         }
 
-        if let Ok(Some((delivery, _))) = &got {
+        if let Ok(Some((delivery, _))) = &result {
             crate::metrics::DELIVERED.fetch_add(1, Relaxed);
-            if is_settled {
+            if no_ack {
                 self.shared.lock().settle_once_sent(delivery.tag);
             }
         }
-        got
+        result
     }
 
-    /// The next event. Callers ask only while their client takes more.
+    /// Returns the next delivery, or the end or the completed drain of a subscription. Callers poll only while their client can take more.
     pub fn poll(&mut self, context: &mut Context<'_>) -> Poll<Event> {
         let mut state = self.shared.lock();
-        let Some(event) = state.next(self.connection.routing().now()) else {
-            return state.wait(context);
+        let Some(event) = state.next_event(self.connection.queue_manager().now()) else {
+            return state.register_waker(context);
         };
         crate::metrics::DELIVERED.fetch_add(matches!(event, Event::Delivery(_)).into(), Relaxed);
         Poll::Ready(event)
     }
 
     /// Records that the last frame of the last delivery is written. Callers do so before they write anything else.
+    #[deprecated = "RN:pub:5017330:note_written:mark_delivery_written"]
     pub fn note_written(&self) {
-        self.shared.lock().note_written(|| self.outlet.mark(&self.connection.routing().sockets));
+        self.shared.lock().mark_delivery_written(|| {
+            self.writer.mark(&self.connection.queue_manager().no_ack_socket_token)
+        });
     }
 
-    /// The last delivery will not get its last frame. It goes back, unless its client has to settle it.
+    /// Gives up on a delivery whose last frame will not be written. It goes back to its queue, unless the client has to settle it.
+    #[deprecated = "RN:pub:5491828:drop_unfinished:release_unwritten_delivery"]
     pub fn drop_unfinished(&mut self) {
-        self.shared.lock().drop_unfinished();
+        self.shared.lock().release_unwritten_delivery();
     }
 
     /// Whether a browsing subscription has messages that its client is not taking.
     #[must_use]
+    #[deprecated = "RN:pub:3678369:has_copies:has_buffered_browser_messages"]
     pub fn has_copies(&self) -> bool {
         self.shared.lock().has_copies
     }
 
-    /// Follows the output and runs the timers, also for a client that takes nothing. Fails once the client has held a message for too long.
+    /// Does the work that goes on even if the client takes nothing: settles the no-ack deliveries that the socket has taken, and gives back the buffered messages of stalled consumers. Fails once a delivery has exceeded its acknowledgement timeout.
     pub fn poll_timers(&mut self, context: &mut Context<'_>) -> Result<()> {
         let mut state = self.shared.lock();
         let gateway = self.connection.agent().gateway();
-        let _ = state.wait::<()>(context);
-        self.follow_output(&mut state, context);
+        // Only registers the task for a wake-up.
+        let _ = state.register_waker::<()>(context);
+        self.settle_sent_deliveries(&mut state, context);
         while state.has_mail || state.has_unsettled() {
             let timer = self.timer.get_or_insert_with(|| Timer::at(Deadline::after(STALL_TIME)));
             if timer.poll(context).is_pending() {
@@ -297,10 +329,12 @@ impl Receiver {
             }
 
             self.timer = None;
-            state.park_stalled();
-            let now = self.connection.routing().now();
-            let usual = gateway.config().amqp.consumer_timeout;
-            if let Some(ms) = state.exceeded_timeout(now, usual).map(|it| it.as_millis()) {
+            state.pause_stalled_subscriptions();
+            let now = self.connection.queue_manager().now();
+            let default_timeout = gateway.config().amqp.consumer_timeout;
+            if let Some(ms) =
+                state.exceeded_ack_timeout(now, default_timeout).map(|timeout| timeout.as_millis())
+            {
                 return Err(Kind::Conflict.because(format_args!("delivery acknowledgement timed out. Timeout value used: {ms} ms. The settings are x-consumer-timeout and amqp.consumer.timeout.ms")));
             }
         }
@@ -309,6 +343,7 @@ impl Receiver {
 
     /// Whether the client has a message that it has not settled.
     #[must_use]
+    #[deprecated = "RN:pub:5285041:holds:is_unsettled"]
     pub fn holds(&self, tag: u64) -> bool {
         self.shared.lock().subscription_of(tag).is_some()
     }
@@ -321,50 +356,56 @@ impl Receiver {
 
     /// The tags of all unsettled messages of a subscription.
     #[must_use]
+    #[deprecated = "RN:pub:6552128:tags_of:unsettled_tags"]
     pub fn tags_of(&self, id: Subscription) -> Vec<u64> {
-        self.shared.lock().tags_of(id)
+        self.shared.lock().unsettled_tags(id)
     }
 
-    /// Settles the messages with these tags, of one subscription or of all.
+    /// Settles the messages with these delivery tags, of the subscription `only_subscription` or of all.
     pub fn settle(
         &mut self,
         tags: RangeInclusive<u64>,
         outcome: Outcome,
-        only: Option<Subscription>,
+        only_subscription: Option<Subscription>,
     ) {
-        self.shared.lock().settle(tags, outcome, only);
+        self.shared.lock().settle(tags, outcome, only_subscription);
     }
 
     /// Fails if one of these settlements can no longer be stored, because its subscription has lost the queue's leader for good.
-    pub(crate) fn check(&self, settlements: &[Settlement]) -> Result<()> {
+    pub(crate) fn require_settleable(&self, settlements: &[Settlement]) -> Result<()> {
         let state = self.shared.lock();
-        let is_lost =
-            |it: &Settlement| it.outcome.is_final() && state.is_abandoned(&it.tags, it.only);
+        let is_lost = |settlement: &Settlement| {
+            settlement.outcome.is_final()
+                && state.has_disconnected_delivery(&settlement.tags, settlement.only)
+        };
         Kind::Unavailable.unless(
             !settlements.iter().any(is_lost),
             "an acknowledged message is back in its queue",
         )
     }
 
-    /// Settles messages, and waits until that is stored.
+    /// Settles messages, and waits until the queues' leaders have stored that. Fails if a settlement was lost.
     pub(crate) async fn settle_durably(&mut self, settlements: &[Settlement]) -> Result<()> {
-        let known = {
+        let lost_before = {
             // One lock puts the settlements and the sync into one update.
             // A leader that dies between two updates would take the settlements with it.
             let mut state = self.shared.lock();
-            let known = state.lost_settlements;
+            let lost_before = state.lost_settlements;
             for settlement in settlements {
                 state.settle(settlement.tags.clone(), settlement.outcome, settlement.only);
             }
-            state.sync();
-            known
+            state.request_sync();
+            lost_before
         };
-        self.until(|state| state.is_flushed().then(|| state.require_settlements(known))).await?
+        self.wait_for(|state| {
+            state.is_flushed().then(|| state.require_no_lost_settlements(lost_before))
+        })
+        .await?
     }
 
     /// Waits until the dispatchers have all settlements so far.
     pub async fn flush(&mut self) -> Result<()> {
-        self.until(|state| state.is_flushed().then(|| state.has_unflushed = false)).await
+        self.wait_for(|state| state.is_flushed().then(|| state.has_unflushed = false)).await
     }
 
     /// Whether the client has settled, fetched or cancelled anything since the last flush.
@@ -373,7 +414,8 @@ impl Receiver {
         self.shared.lock().has_unflushed
     }
 
-    /// Uses up a tag, for a delivery that comes from no queue.
+    /// Uses up a delivery tag, for a delivery that comes from no queue.
+    #[deprecated = "RN:pub:7928158:take_tag:allocate_tag"]
     pub fn take_tag(&mut self) -> u64 {
         let mut shared = self.shared.lock();
         shared.last_tag += 1;
@@ -386,36 +428,38 @@ impl Receiver {
         self.shared.lock().last_tag
     }
 
-    /// Puts back all that is not settled, and waits until the progress is stored. Before that, it waits until the written
-    /// messages without acknowledgements are sent or cut off.
+    /// Closes the channel's subscriptions: requeues all that is not settled, and waits until the progress is stored. Before that, it waits until the socket has taken the written no-ack messages, or the connection is cut.
     pub async fn close(&mut self) -> Result<()> {
-        // The next consumer takes over as soon as those of this channel have left, and would pass these messages.
-        if self.shared.lock().requeue_without_consumer() {
+        // Messages of `basic.get` and of cancelled consumers go back first. The queue's next consumer takes over as soon as those of this channel have left, and would skip them.
+        if self.shared.lock().requeue_ownerless_deliveries() {
             // A queue without a leader must not hold up the others. The last wait reports a failure.
-            let _ = timeout(REQUEUE_WAIT, self.flush()).await;
+            let _ = timeout(REQUEUE_TIMEOUT, self.flush()).await;
         }
 
         self.shared.lock().close();
         poll_fn(|context| {
             let mut state = self.shared.lock();
-            self.follow_output(&mut state, context);
+            self.settle_sent_deliveries(&mut state, context);
             if state.has_unsent() { Poll::Pending } else { Poll::Ready(()) }
         })
         .await;
-        self.until(|state| (state.subscription_count() == 0).then(|| state.require_settlements(0)))
-            .await?
+        self.wait_for(|state| {
+            (state.subscription_count() == 0).then(|| state.require_no_lost_settlements(0))
+        })
+        .await?
     }
 }
 
 impl Drop for Receiver {
+    /// Requeues all unsettled messages. No-ack deliveries that the socket has not taken go back too, and the connection is cut so that they are not sent as well.
     fn drop(&mut self) {
         let mut state = self.shared.lock();
         state.close();
-        state.follow_output(self.outlet.handed());
+        state.settle_sent_deliveries(self.writer.handed());
         // Nobody would settle the rest if it were sent.
         if state.has_unsent() {
-            self.outlet.cut();
-            state.follow_output(self.outlet.handed());
+            self.writer.cut();
+            state.settle_sent_deliveries(self.writer.handed());
         }
     }
 }

@@ -7,15 +7,15 @@ use super::connection::HostConnection;
 use crate::agent::AmqpAgent;
 
 impl AmqpAgent {
-    fn refuse_key(&self, user: &str, verb: &str, key: &str, exchange: &Name) -> Error {
-        let what = format!("topic '{key}' in exchange {exchange}");
-        self.gateway().guard().denied(self.caller(), verb, &what, "a topic permission");
-        Kind::Denied.because(format_args!("{verb} access to {what} refused for user '{user}'"))
+    /// Logs that a RabbitMQ topic permission has denied a routing key, and returns the error for the client.
+    fn routing_key_denied(&self, user: &str, verb: &str, key: &str, exchange: &Name) -> Error {
+        let resource = format!("topic '{key}' in exchange {exchange}");
+        self.gateway().guard().denied(self.caller(), verb, &resource, "a topic permission");
+        Kind::Denied.because(format_args!("{verb} access to {resource} refused for user '{user}'"))
     }
 
-    /// Fails unless a user may have the broker pass messages on to an exchange: as dead letters, through a binding, or as to an
-    /// alternate exchange. Without a key of their own, those messages can have any key.
-    pub(crate) fn require_passing_on(
+    /// Fails unless a user's RabbitMQ topic permission, if it has one, lets the broker forward messages to an exchange: as dead letters, through a binding, or as to an alternate exchange. Without a fixed `key`, those messages can have any routing key.
+    pub(crate) fn require_forwarding_key(
         &self,
         user: &str,
         exchange: &Name,
@@ -30,14 +30,14 @@ impl AmqpAgent {
         if key.map_or_else(|| permission.may_write_all(), |key| permission.may_write(key)) {
             Ok(())
         } else {
-            Err(self.refuse_key(user, "write", key.unwrap_or("#"), exchange))
+            Err(self.routing_key_denied(user, "write", key.unwrap_or("#"), exchange))
         }
     }
 }
 
 impl HostConnection {
-    /// Fails unless the client may publish with all keys of a message, which include those of `CC` and `BCC`.
-    pub(super) fn require_keys(
+    /// Fails if the client's RabbitMQ topic permission forbids a routing key of a message, including those of `CC` and `BCC`. Such a permission applies only to topic exchanges.
+    pub(super) fn require_publish_keys(
         &self,
         topology: &Topology,
         exchange: &Exchange,
@@ -51,21 +51,24 @@ impl HostConnection {
 
         match keys.iter().find(|key| !permission.may_write(key)) {
             None => Ok(()),
-            Some(key) => Err(self.agent().refuse_key(self.user(), "write", key, &exchange.name)),
+            Some(key) => {
+                Err(self.agent().routing_key_denied(self.user(), "write", key, &exchange.name))
+            }
         }
     }
 
-    /// Fails unless the client may bind to an exchange with a key.
+    /// Fails if the client's RabbitMQ topic permission forbids binding to the exchange `source` with this key.
     pub(super) fn require_binding_key(&self, source: &str, key: &str) -> Result<()> {
         let image = self.agent().gateway().image();
-        let source = self.name(source);
+        let source = self.qualified_name(source);
         let exchange = image.topology().exchange(&source.host, &source.local);
         // An exchange that is missing here may exist by the time that the controller decides.
-        let has_topics = exchange.is_none_or(|it| it.routing() == ExchangeKind::Topic);
+        let may_be_topic_exchange =
+            exchange.is_none_or(|exchange| exchange.routing() == ExchangeKind::Topic);
 
         match image.topology().parameters().topic_permission(self.user(), &source) {
-            Some(permission) if has_topics && !permission.may_read(key) => {
-                Err(self.agent().refuse_key(self.user(), "read", key, &source))
+            Some(permission) if may_be_topic_exchange && !permission.may_read(key) => {
+                Err(self.agent().routing_key_denied(self.user(), "read", key, &source))
             }
             _ => Ok(()),
         }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use listeners::{Input, Output};
 
 pub use super::error::Error;
-use super::error::{error, limit, require};
+use super::error::{error, require, require_within_limit};
 use super::limits::{HEAD_BYTES_MAX, HEADERS_MAX};
 
 /// A version of the protocol.
@@ -35,110 +35,129 @@ pub struct Frame<'a> {
 #[derive(Debug, Default)]
 pub struct FrameSplitter {
     /// How many bytes have been searched already without finding the end of the head, or of the body.
-    searched: usize,
+    searched_len: usize,
     /// The length of the head, and that of the body if a header gives it.
-    head: Option<(usize, Option<usize>)>,
+    lengths: Option<(usize, Option<usize>)>,
 }
 
-const MALFORMED: &str = "Frame parse error";
+const PARSE_ERROR: &str = "Frame parse error";
 
 impl Version {
     pub(crate) const ALL: [Version; 3] = [Version::V10, Version::V11, Version::V12];
 
     pub(crate) fn name(self) -> &'static str {
-        ["1.0", "1.1", "1.2"][self as usize]
+        match self {
+            Version::V10 => "1.0",
+            Version::V11 => "1.1",
+            Version::V12 => "1.2",
+        }
     }
 }
 
-/// The length of a frame's head, including its empty line. `None` if that has not arrived. The search for the empty line starts at `from`.
+/// Returns the length of a STOMP frame's head (its command and headers), including the empty line after it. `None` if that has not arrived. The search for the empty line starts at `from`.
 fn head_len(bytes: &[u8], from: usize) -> Option<usize> {
-    memchr::memchr_iter(b'\n', bytes.get(from..)?).find_map(|at| {
-        match bytes.get(from + at + 1..)? {
-            [b'\n', ..] => Some(from + at + 2),
-            [b'\r', b'\n', ..] => Some(from + at + 3),
+    memchr::memchr_iter(b'\n', bytes.get(from..)?).find_map(|newline| {
+        match bytes.get(from + newline + 1..)? {
+            [b'\n', ..] => Some(from + newline + 2),
+            [b'\r', b'\n', ..] => Some(from + newline + 3),
             _ => None,
         }
     })
 }
 
-fn lines(head: &[u8]) -> Result<impl Iterator<Item = &str>, Error> {
+fn head_lines(head: &[u8]) -> Result<impl Iterator<Item = &str>, Error> {
     Ok(str::from_utf8(head)
-        .map_err(|_| error(MALFORMED, "The headers are not UTF-8."))?
+        .map_err(|_| error(PARSE_ERROR, "The headers are not UTF-8."))?
         .lines()
-        .filter(|it| !it.is_empty()))
+        .filter(|line| !line.is_empty()))
 }
 
 impl FrameSplitter {
-    /// Takes the next frame out of the input. Line ends between frames are heartbeats.
+    /// Takes the next complete frame out of the input, if there is one. Line ends between frames are heartbeats, and are skipped.
+    #[deprecated = "RN:pub:8118071:cut:next_frame"]
     pub fn cut(
         &mut self,
         input: &mut Input,
         body_bytes_max: usize,
     ) -> Result<Option<Bytes>, Error> {
-        input.take(input.bytes().iter().take_while(|it| matches!(it, b'\r' | b'\n')).count());
+        input.take(input.bytes().iter().take_while(|byte| matches!(byte, b'\r' | b'\n')).count());
         let Some(len) = self.frame_len(input.bytes(), body_bytes_max)? else { return Ok(None) };
         Ok(input.take(len))
     }
 
-    /// The length of the frame that the bytes begin with. After `None`, the next call gets the same bytes and more.
+    /// Returns the length of the STOMP frame that `bytes` begin with, or `None` if it is incomplete. The next call must then get the same bytes and more, because the search resumes where it has stopped. Fails as soon as the frame is malformed or too large.
     pub fn frame_len(
         &mut self,
         bytes: &[u8],
         body_bytes_max: usize,
     ) -> Result<Option<usize>, Error> {
-        if self.head.is_none() {
-            let len = head_len(bytes, self.searched.saturating_sub(2));
+        if self.lengths.is_none() {
+            // The empty line may have begun in the last two bytes that were searched.
+            let len = head_len(bytes, self.searched_len.saturating_sub(2));
             let head = bytes.get(..len.unwrap_or(bytes.len())).unwrap_or_default();
-            limit(
+            require_within_limit(
                 head.len() <= HEAD_BYTES_MAX,
-                MALFORMED,
+                PARSE_ERROR,
                 format_args!("The headers take more than {HEAD_BYTES_MAX} bytes."),
             )?;
 
-            let has_nul = head.get(self.searched..).is_some_and(|it| it.contains(&0));
-            require(!has_nul, MALFORMED, "A frame ends before the empty line after its headers.")?;
-            self.searched = head.len();
+            let has_nul =
+                head.get(self.searched_len..).is_some_and(|unsearched| unsearched.contains(&0));
+            require(
+                !has_nul,
+                PARSE_ERROR,
+                "A frame ends before the empty line after its headers.",
+            )?;
+            self.searched_len = head.len();
             let Some(len) = len else { return Ok(None) };
-            let stated = lines(head)?
-                .find_map(|it| it.strip_prefix("content-length:"))
-                .map(|it| it.trim().parse());
-            self.head = Some((
+            let content_length = head_lines(head)?
+                .find_map(|line| line.strip_prefix("content-length:"))
+                .map(|value| value.trim().parse());
+            self.lengths = Some((
                 len,
-                stated.transpose().map_err(|_| error(MALFORMED, "content-length is no number."))?,
+                content_length
+                    .transpose()
+                    .map_err(|_| error(PARSE_ERROR, "content-length is no number."))?,
             ));
         }
 
-        let Some((head, stated)) = self.head else { return Ok(None) };
-        let body = stated.or_else(|| {
-            Some(self.searched + memchr::memchr(0, bytes.get(self.searched..)?)? - head)
+        let Some((head_size, content_length)) = self.lengths else { return Ok(None) };
+        let body_len = content_length.or_else(|| {
+            Some(
+                self.searched_len + memchr::memchr(0, bytes.get(self.searched_len..)?)? - head_size,
+            )
+            // Without `content-length`, the first NUL ends the body.
         });
-        self.searched = bytes.len();
+        self.searched_len = bytes.len();
 
-        let size = body.unwrap_or(bytes.len() - head);
-        limit(
+        let size = body_len.unwrap_or(bytes.len() - head_size);
+        require_within_limit(
             size <= body_bytes_max,
             "precondition_failed",
             format_args!("The body is larger than amqp.max.message.bytes={body_bytes_max}."),
         )?;
 
-        let Some((end, last)) = body.and_then(|it| Some((head + it, bytes.get(head + it)?))) else {
+        let Some((end, terminator)) =
+            body_len.and_then(|len| Some((head_size + len, bytes.get(head_size + len)?)))
+        else {
             return Ok(None);
         };
 
-        require(*last == 0, MALFORMED, "The body is longer than its content-length.")?;
+        require(*terminator == 0, PARSE_ERROR, "The body is longer than its content-length.")?;
         *self = FrameSplitter::default();
         Ok(Some(end + 1))
     }
 
     /// An upper bound for the length of the frame that has begun to arrive.
-    pub(crate) fn expected(&self, body_bytes_max: usize) -> usize {
-        self.head
-            .map_or(HEAD_BYTES_MAX, |(head, stated)| head + stated.unwrap_or(body_bytes_max) + 1)
+    pub(crate) fn frame_len_max(&self, body_bytes_max: usize) -> usize {
+        self.lengths.map_or(HEAD_BYTES_MAX, |(head_size, content_length)| {
+            head_size + content_length.unwrap_or(body_bytes_max) + 1
+        })
     }
 }
 
 /// Resolves the backslash escapes in the name or value of a header. STOMP 1.0 has none.
-fn unescaped(text: &str, version: Version) -> Result<Cow<'_, str>, Error> {
+fn unescape(text: &str, version: Version) -> Result<Cow<'_, str>, Error> {
     if version == Version::V10 || !text.contains('\\') {
         return Ok(text.into());
     }
@@ -154,7 +173,7 @@ fn unescaped(text: &str, version: Version) -> Result<Cow<'_, str>, Error> {
             Some(Some('\\')) => '\\',
             Some(_) => {
                 return Err(error(
-                    MALFORMED,
+                    PARSE_ERROR,
                     "A header has an unknown escape. Write a backslash twice.",
                 ));
             }
@@ -164,11 +183,11 @@ fn unescaped(text: &str, version: Version) -> Result<Cow<'_, str>, Error> {
 }
 
 impl<'a> Frame<'a> {
-    /// Reads what a [`FrameSplitter`] has cut.
+    /// Parses a complete frame, as a [`FrameSplitter`] returns it. Of repeated headers, the first one counts.
     pub fn parse(bytes: &'a [u8], version: Version) -> Result<Frame<'a>, Error> {
         let (head, rest) =
-            head_len(bytes, 0).and_then(|it| bytes.split_at_checked(it)).unwrap_or_default();
-        let mut lines = lines(head)?;
+            head_len(bytes, 0).and_then(|len| bytes.split_at_checked(len)).unwrap_or_default();
+        let mut lines = head_lines(head)?;
         let mut frame = Frame {
             command: lines.next().unwrap_or_default(),
             headers: Vec::new(),
@@ -176,17 +195,17 @@ impl<'a> Frame<'a> {
         };
 
         for (count, line) in lines.enumerate() {
-            limit(
+            require_within_limit(
                 count < HEADERS_MAX,
-                MALFORMED,
+                PARSE_ERROR,
                 format_args!("A frame has at most {HEADERS_MAX} headers."),
             )?;
 
             let (name, value) =
-                line.split_once(':').ok_or_else(|| error(MALFORMED, "A header has no colon."))?;
-            let name = unescaped(name, version)?;
+                line.split_once(':').ok_or_else(|| error(PARSE_ERROR, "A header has no colon."))?;
+            let name = unescape(name, version)?;
             if frame.get(&name).is_none() {
-                frame.headers.push((name, unescaped(value, version)?));
+                frame.headers.push((name, unescape(value, version)?));
             }
         }
         Ok(frame)
@@ -194,47 +213,59 @@ impl<'a> Frame<'a> {
 
     /// The value of the header with this name.
     #[must_use]
+    #[deprecated = "RN:pub:590951:get:header"]
     pub fn get(&self, name: &str) -> Option<&str> {
-        self.headers.iter().find(|it| it.0 == name).map(|it| &*it.1)
+        self.headers.iter().find(|(key, _)| key == name).map(|(_, value)| &**value)
     }
 
     /// The value of a boolean header. `None` if it is missing, or neither `true` nor `false`.
-    pub(crate) fn flag(&self, name: &str) -> Option<bool> {
-        self.get(name).and_then(|it| it.to_ascii_lowercase().parse().ok())
+    pub(crate) fn bool_header(&self, name: &str) -> Option<bool> {
+        self.get(name).and_then(|value| value.to_ascii_lowercase().parse().ok())
     }
 
-    pub(crate) fn number<T: std::str::FromStr>(&self, name: &str) -> Result<Option<T>, Error> {
+    /// Parses the header `name` as a number. `None` if the frame does not have it.
+    pub(crate) fn number_header<T: std::str::FromStr>(
+        &self,
+        name: &str,
+    ) -> Result<Option<T>, Error> {
         let invalid =
             |_| error("Invalid header", format_args!("'{name}' is no number, or is too large."));
-        self.get(name).map(|it| it.trim().parse().map_err(invalid)).transpose()
+        self.get(name).map(|value| value.trim().parse().map_err(invalid)).transpose()
     }
 }
 
 /// Writes one frame.
-pub(crate) struct Writer<'a>(&'a mut Output, Version);
+pub(crate) struct Writer<'a> {
+    output: &'a mut Output,
+    version: Version,
+}
 
 impl<'a> Writer<'a> {
     pub(crate) fn new(output: &'a mut Output, version: Version, command: &str) -> Writer<'a> {
         output.tail().extend(command.bytes().chain(*b"\n"));
-        Writer(output, version)
+        Writer { output, version }
     }
 
-    /// Writes a header with the escapes of the version. A header that the version cannot represent is left out.
+    /// Writes a STOMP header with the escapes of the protocol version. A header that the version cannot represent is left out.
     pub(crate) fn header(&mut self, name: &str, value: &str) -> &mut Writer<'a> {
-        let unfit: &[char] = [&['\0', '\n', '\r'][..], &['\0', '\r'], &['\0']][self.1 as usize];
+        let forbidden: &[char] = match self.version {
+            Version::V10 => &['\0', '\n', '\r'],
+            Version::V11 => &['\0', '\r'],
+            Version::V12 => &['\0'],
+        };
         if name.is_empty()
-            || name.contains(unfit)
-            || value.contains(unfit)
-            || (self.1 == Version::V10 && name.contains(':'))
+            || name.contains(forbidden)
+            || value.contains(forbidden)
+            || (self.version == Version::V10 && name.contains(':'))
         {
             return self;
         }
 
-        let out = self.0.tail();
-        for (text, end) in [(name, b':'), (value, b'\n')] {
+        let out = self.output.tail();
+        for (text, terminator) in [(name, b':'), (value, b'\n')] {
             for byte in text.bytes() {
                 match byte {
-                    _ if self.1 == Version::V10 => out.push(byte),
+                    _ if self.version == Version::V10 => out.push(byte),
                     b'\n' => out.extend(b"\\n"),
                     b'\r' => out.extend(b"\\r"),
                     b':' => out.extend(b"\\c"),
@@ -242,21 +273,21 @@ impl<'a> Writer<'a> {
                     _ => out.push(byte),
                 }
             }
-            out.push(end);
+            out.push(terminator);
         }
         self
     }
 
     /// Ends a frame without a body.
     pub(crate) fn end(&mut self) {
-        self.0.tail().extend(b"\n\0\n");
+        self.output.tail().extend(b"\n\0\n");
     }
 
     /// Ends the frame with `content-length` and a body. `body` must be a slice of `owner`, so that it need not be copied.
-    pub(crate) fn body(&mut self, body: &[u8], owner: &Bytes) {
-        self.header("content-length", &body.len().to_string()).0.tail().push(b'\n');
-        self.0.put_part(body, owner);
-        self.0.tail().extend(b"\0\n");
+    pub(crate) fn end_with_body(&mut self, body: &[u8], owner: &Bytes) {
+        self.header("content-length", &body.len().to_string()).output.tail().push(b'\n');
+        self.output.put_part(body, owner);
+        self.output.tail().extend(b"\0\n");
     }
 }
 
@@ -275,7 +306,7 @@ pub(crate) fn put_error(
         .header("message", summary)
         .header("content-type", "text/plain")
         .header("version", "1.0,1.1,1.2")
-        .body(&body, &body);
+        .end_with_body(&body, &body);
 }
 
 #[cfg(test)]
@@ -296,7 +327,7 @@ mod tests {
                 (1..).find_map(|len| splitter
                     .frame_len(&bytes[..len], 3)
                     .unwrap()
-                    .map(|it| (len, it))),
+                    .map(|frame_len| (len, frame_len))),
                 Some((frame.len(), frame.len()))
             );
             assert_eq!(Frame::parse(frame, Version::V12).unwrap().body, body);

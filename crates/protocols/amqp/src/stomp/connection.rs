@@ -19,7 +19,7 @@ use crate::session::connection::{ForcedClose, HostConnection};
 
 pub(crate) struct ClientConnection {
     pub connection: HostConnection,
-    outlet: Outlet,
+    writer: Outlet,
     version: Version,
     splitter: FrameSplitter,
     body_bytes_max: usize,
@@ -31,21 +31,22 @@ pub(crate) struct ClientConnection {
 }
 
 impl ClientConnection {
+    /// Creates the state of a STOMP connection whose handshake is complete, with the session that carries out its frames.
     pub(crate) fn new(
         connection: HostConnection,
-        outlet: Outlet,
+        writer: Outlet,
         version: Version,
     ) -> ClientConnection {
         let mailbox = Mailbox::default();
         let body_bytes_max = connection.agent().gateway().config().amqp.message_bytes_max;
         let session = Some(
-            Session::new(connection.clone(), outlet.clone(), version).run(mailbox.clone()).boxed(),
+            Session::new(connection.clone(), writer.clone(), version).run(mailbox.clone()).boxed(),
         );
         ClientConnection {
             logout: connection.agent().logout(),
             forced_close: connection.forced_close().boxed(),
             connection,
-            outlet,
+            writer,
             version,
             splitter: FrameSplitter::default(),
             body_bytes_max,
@@ -61,11 +62,13 @@ impl ClientConnection {
         let mut failure = duplex.run(gateway.budget(), &mut self).await.flatten();
 
         if let Some(session) = self.session.take() {
-            self.mailbox.push(None, &self.outlet, 0);
+            // `None` tells the session that no more frames come.
+            self.mailbox.push(None, &self.writer, 0);
             // A node without its cluster cannot store anything, so the session gets only a moment to finish.
-            let wait_max = gateway.obstacle().map_or(CLOSING_TIME, |_| CLOSING_TIME / 100);
-            let finished = duplex.finish(self.connection.finish(wait_max, session)).await;
-            if let Some(Err(error)) = finished {
+            let finish_timeout = gateway.obstacle().map_or(CLOSING_TIME, |_| CLOSING_TIME / 100);
+            let session_result =
+                duplex.finish(self.connection.finish(finish_timeout, session)).await;
+            if let Some(Err(error)) = session_result {
                 failure = Some(error);
             }
         }
@@ -73,10 +76,13 @@ impl ClientConnection {
         if let Some(error) = failure {
             tracing::debug!(reason = error.details, "STOMP connection ends");
             duplex
-                .finish(async { self.outlet.write(|it| put_error(it, self.version, error)) })
+                .finish(async {
+                    self.writer.write(|output| put_error(output, self.version, error));
+                })
                 .await;
         }
 
+        // The node may be waiting for its connections to end, so this one is dropped before the socket is closed.
         drop(self);
         Box::pin(duplex.close()).await;
     }
@@ -95,28 +101,31 @@ impl Protocol for ClientConnection {
         )?)
     }
 
+    /// Passes the next complete frame to the session. Returns whether there was one.
     fn take(&mut self, input: &mut Input) -> Result<bool, Option<Error>> {
         let Some(frame) = self.splitter.cut(input, self.body_bytes_max)? else { return Ok(false) };
         let bytes = frame.len();
-        self.mailbox.push(Some(frame), &self.outlet, bytes);
+        self.mailbox.push(Some(frame), &self.writer, bytes);
         Ok(true)
     }
 
     fn incomplete(&self, _: &Input) -> (usize, usize) {
-        (0, self.splitter.expected(self.body_bytes_max))
+        (0, self.splitter.frame_len_max(self.body_bytes_max))
     }
 
+    /// Drives the session. An `Err` ends the connection: with the error to report, or with `None` after DISCONNECT.
     fn work(&mut self, context: &mut Context<'_>) -> Result<(), Option<Error>> {
-        if let Poll::Ready(why) = self.forced_close.poll_unpin(context) {
-            let why = match why {
+        if let Poll::Ready(cause) = self.forced_close.poll_unpin(context) {
+            let cause = match cause {
                 ForcedClose::NodeStops => "The node stops.",
                 ForcedClose::ClusterLost => "The node has lost its cluster.",
                 ForcedClose::Operator => "An operator has closed the connection.",
             };
-            return Err(Some(error("connection_forced", why)));
+            return Err(Some(error("connection_forced", cause)));
         }
 
-        let Some(Poll::Ready(outcome)) = self.session.as_mut().map(|it| it.poll_unpin(context))
+        let Some(Poll::Ready(outcome)) =
+            self.session.as_mut().map(|session| session.poll_unpin(context))
         else {
             return Ok(());
         };
@@ -127,6 +136,7 @@ impl Protocol for ClientConnection {
 }
 
 impl From<gateway::Error> for Error {
+    /// Converts an error of the broker to a STOMP ERROR frame, with the summary that RabbitMQ uses. `connection_forced` makes clients connect again, perhaps to another node.
     fn from(cause: gateway::Error) -> Error {
         cause.note_limit("stomp");
         let summary = match cause.kind {

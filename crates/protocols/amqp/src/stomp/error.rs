@@ -17,19 +17,21 @@ pub(crate) fn error(summary: &'static str, details: impl Display) -> Error {
     Error { summary, details: details.to_string(), receipt: None }
 }
 
+/// Fails with an ERROR frame unless `condition` is true.
 pub(crate) fn require(
-    holds: bool,
+    condition: bool,
     summary: &'static str,
     details: impl Display,
 ) -> Result<(), Error> {
-    if holds { Ok(()) } else { Err(error(summary, details)) }
+    if condition { Ok(()) } else { Err(error(summary, details)) }
 }
 
-/// Like [`require`] for a limit, whose refusals are logged and counted.
-pub(crate) fn limit(
-    holds: bool,
+/// Like [`require`], for a condition that enforces a limit. A violation is also logged and counted.
+pub(crate) fn require_within_limit(
+    condition: bool,
     summary: &'static str,
     details: impl Display,
 ) -> Result<(), Error> {
-    require(holds, summary, details).inspect_err(|it| broker::refusals::note("stomp", &it.details))
+    require(condition, summary, details)
+        .inspect_err(|error| broker::refusals::note("stomp", &error.details))
 }

@@ -1,4 +1,4 @@
-//! From an accepted socket to a connection: TLS, WebSocket, CONNECT, the login and CONNECTED.
+//! From an accepted socket to a connection: TLS, WebSocket, CONNECT, the authentication and CONNECTED.
 //!
 //! The first bytes tell the transports apart, so one port serves them all.
 
@@ -22,94 +22,112 @@ use super::codec::{Frame, FrameSplitter, Version, Writer, put_error};
 use super::connection::ClientConnection;
 use super::error::{Error, error, require};
 use super::limits::{HANDSHAKE_TIME, HEAD_BYTES_MAX, HEARTBEAT_MIN};
-use crate::driver::clients::Greeting;
+use crate::driver::clients::HandshakeInfo;
 
-/// A front end that does not listen yet. `open_files_max` is the limit of the process.
+/// Creates the STOMP service, which does not listen yet. `open_files_max` is the limit of the process.
 #[must_use]
 pub fn service(gateway: Arc<Gateway>, open_files_max: usize) -> Service {
     let supervisor = gateway.env().supervisor.clone();
-    let table = gateway.connections().clone();
+    let connection_table = gateway.connections().clone();
     let limits = move |_| Limits::of_queue_clients(&gateway.config(), open_files_max);
-    Service::new(Counts::new("stomp", limits, Some(&crate::metrics::STOMP_CONNECTIONS)), &table)
-        .supervised_by(supervisor)
+    Service::new(
+        Counts::new("stomp", limits, Some(&crate::metrics::STOMP_CONNECTIONS)),
+        &connection_table,
+    )
+    .supervised_by(supervisor)
 }
 
-/// Serves the connections of a listener until the service stops.
+/// Serves the STOMP connections of a listener until the service stops.
 pub fn listen(service: &Service, gateway: Arc<Gateway>, listener: Listener, tls: Tls) {
-    let counts = service.counts();
+    let connection_counts = service.counts();
     service.listen(listener, move |stream, peer| {
         let gateway = gateway.clone();
-        let counts = counts.clone();
+        let connection_counts = connection_counts.clone();
         async move {
-            let _stranger = gateway.guard().count_stranger(peer.ip())?;
-            let opened = timeout(HANDSHAKE_TIME, open(gateway, counts, stream, peer, tls)).await?;
-            opened
+            // An address may have only so many connections that have not authenticated yet.
+            let _unauthenticated_slot = gateway.guard().count_stranger(peer.ip())?;
+            let handshake_result = timeout(
+                HANDSHAKE_TIME,
+                accept_connection(gateway, connection_counts, stream, peer, tls),
+            )
+            .await?;
+            handshake_result
                 .inspect_err(|error| tracing::debug!(%peer, %error, "STOMP handshake failed"))
                 .ok()
         }
     });
 }
 
-/// Makes the TLS and WebSocket handshakes where needed, and handles the first frame. A refused client gets an ERROR frame.
-async fn open(
+/// Makes the TLS and WebSocket handshakes where needed, and handles the client's first STOMP frame. Returns the task that serves the connection. A rejected client gets an ERROR frame.
+async fn accept_connection(
     gateway: Arc<Gateway>,
-    counts: Arc<Counts>,
+    connection_counts: Arc<Counts>,
     stream: Stream,
     peer: SocketAddr,
     tls: Tls,
 ) -> io::Result<Serving> {
-    let guard = gateway.guard();
-    let mut entrance = Entrance::new(FrontEnd::Amqp, peer.ip());
+    let security = gateway.guard();
+    let mut connection_info = Entrance::new(FrontEnd::Amqp, peer.ip());
     let mut input = Input::default();
-    let (mut stream, certified) =
-        listeners::secure_with_login(guard, stream, &mut entrance, tls, &[b"http/1.1"]).await?;
+    let (mut stream, certificate_identity) =
+        listeners::secure_with_login(security, stream, &mut connection_info, tls, &[b"http/1.1"])
+            .await?;
     poll_fn(|context| input.poll_fill(context, &mut stream)).await?;
 
+    // No STOMP command begins with `G`, so this is the `GET` of a WebSocket upgrade.
     if input.bytes().starts_with(b"G") {
         let config = gateway.config();
         let origins = config.http().allowed_origins;
-        let terms = websocket::HandshakeOptions {
+        let options = websocket::HandshakeOptions {
             subprotocols: &["v12.stomp", "v11.stomp", "v10.stomp"],
-            origins: guard.is_open().then_some(&origins),
+            origins: security.is_open().then_some(&origins),
             message_bytes_max: config.amqp.message_bytes_max + HEAD_BYTES_MAX,
             is_text: true,
         };
-        stream = Box::pin(websocket::accept(stream, input.take_all(), terms)).await?;
+        stream = Box::pin(websocket::accept(stream, input.take_all(), options)).await?;
     }
 
     let mut duplex = Duplex::new(stream, input);
     let mut splitter = FrameSplitter::default();
-    let first = loop {
+    let first_frame = loop {
         match splitter.cut(&mut duplex.input, HEAD_BYTES_MAX).transpose() {
-            Some(first) => break first,
+            Some(first_frame) => break first_frame,
             None => duplex.fill().await?,
         }
     };
 
-    let connection = match first {
-        Ok(bytes) => connect(&gateway, &counts, &mut duplex, (entrance, certified), &bytes).await,
+    let connection = match first_frame {
+        Ok(bytes) => {
+            handle_connect(
+                &gateway,
+                &connection_counts,
+                &mut duplex,
+                (connection_info, certificate_identity),
+                &bytes,
+            )
+            .await
+        }
         Err(error) => Err(error),
     };
     Ok(match connection {
-        Ok(it) => {
-            let caller = it.connection.agent().caller().clone();
-            (Box::pin(it.run(duplex)), Some(caller))
+        Ok(client_connection) => {
+            let caller = client_connection.connection.agent().caller().clone();
+            (Box::pin(client_connection.run(duplex)), Some(caller))
         }
         Err(error) => {
             tracing::debug!(%peer, reason = error.details, "STOMP client refused");
-            duplex.outlet().write(|it| put_error(it, Version::V10, error));
+            duplex.outlet().write(|output| put_error(output, Version::V10, error));
             (Box::pin(duplex.close()), None)
         }
     })
 }
 
-/// Handles CONNECT: negotiates the version and the heartbeats, authenticates the client, and writes CONNECTED. `proof` says where the
-/// client comes from, and what its certificate has proved.
-async fn connect(
+/// Handles STOMP's CONNECT: negotiates the version and the heartbeats, authenticates the client, and writes CONNECTED. `peer_identity` says where the client comes from, and whom its TLS certificate authenticates, if anybody.
+async fn handle_connect(
     gateway: &Arc<Gateway>,
-    counts: &Counts,
+    connection_counts: &Counts,
     duplex: &mut Duplex,
-    proof: (Entrance, Option<Caller>),
+    peer_identity: (Entrance, Option<Caller>),
     bytes: &[u8],
 ) -> Result<ClientConnection, Error> {
     let frame = Frame::parse(bytes, Version::V10)?;
@@ -121,11 +139,11 @@ async fn connect(
     let offered = frame.get("accept-version").unwrap_or("1.0");
     let version = Version::ALL
         .into_iter()
-        .rfind(|it| offered.split(',').any(|offer| offer.trim() == it.name()));
+        .rfind(|version| offered.split(',').any(|offer| offer.trim() == version.name()));
     let version =
         version.ok_or_else(|| error("Version mismatch", "Supported versions are 1.0,1.1,1.2."))?;
 
-    let period = |text: &str| {
+    let parse_interval = |text: &str| {
         text.trim().parse::<u32>().ok().map(|ms| {
             if ms == 0 {
                 Duration::ZERO
@@ -134,19 +152,19 @@ async fn connect(
             }
         })
     };
-    let periods = frame
-        .get("heart-beat")
-        .unwrap_or("0,0")
-        .split_once(',')
-        .and_then(|(heard, sent)| period(heard).zip(period(sent)));
-    let (heard, sent) = periods.ok_or_else(|| {
+    let intervals = frame.get("heart-beat").unwrap_or("0,0").split_once(',').and_then(
+        |(client_interval, server_interval)| {
+            parse_interval(client_interval).zip(parse_interval(server_interval))
+        },
+    );
+    let (client_interval, server_interval) = intervals.ok_or_else(|| {
         error("Bad CONNECT", "heart-beat is two numbers with a comma between them.")
     })?;
 
     let user = frame.get("login");
     let caller = listeners::log_in(
         gateway.guard(),
-        proof,
+        peer_identity,
         user,
         frame.get("passcode").unwrap_or_default().as_bytes(),
     )
@@ -157,29 +175,35 @@ async fn connect(
             format_args!("Access refused for user '{:.100}'", user.unwrap_or_default()),
         )
     })?;
-    if let Some(reason) = counts.refusal_of(&caller) {
+    if let Some(reason) = connection_counts.refusal_of(&caller) {
         return Err(error("Too many connections", reason));
     }
 
-    // Many clients send the address of the server.
-    let host = frame
+    // Many clients send the address of the server as `host`, so an unknown name means the default virtual host.
+    let vhost = frame
         .get("host")
-        .filter(|it| gateway.image().topology().has_host(it))
+        .filter(|name| gateway.image().topology().has_host(name))
         .unwrap_or(DEFAULT_HOST);
     let connection =
-        AmqpAgent::new(Agent::new(gateway.clone(), caller, "stomp".into())).connect(host)?;
-    let session = format!("session-{}", random_text(gateway.env()));
-    let admitted = connection.admit(Greeting::new("STOMP", connection.user())).await;
-    admitted.map_err(|it| error("Too many connections", it.message))?;
+        AmqpAgent::new(Agent::new(gateway.clone(), caller, "stomp".into())).connect(vhost)?;
+    let session_id = format!("session-{}", random_text(gateway.env()));
+    let limit_check =
+        connection.complete_handshake(HandshakeInfo::new("STOMP", connection.user())).await;
+    limit_check.map_err(|rejection| error("Too many connections", rejection.message))?;
 
     duplex.outlet().write(|output| {
         let mut frame = Writer::new(output, Version::V10, "CONNECTED");
         frame
             .header("server", concat!("Walser/", env!("CARGO_PKG_VERSION")))
-            .header("session", &session)
+            .header("session", &session_id)
             .header("version", version.name());
-        frame.header("heart-beat", &format!("{},{}", sent.as_millis(), heard.as_millis())).end();
+        frame
+            .header(
+                "heart-beat",
+                &format!("{},{}", server_interval.as_millis(), client_interval.as_millis()),
+            )
+            .end();
     });
-    duplex.beat(b"\n", sent, 2 * heard);
+    duplex.beat(b"\n", server_interval, 2 * client_interval);
     Ok(ClientConnection::new(connection, duplex.outlet().clone(), version))
 }

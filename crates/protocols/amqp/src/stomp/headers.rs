@@ -3,11 +3,11 @@
 use fields::{Properties, TableBuilder, Value};
 
 use super::codec::{Frame, Writer};
-use super::destination::REPLY;
+use super::destination::REPLY_QUEUE_PREFIX;
 use super::error::{Error, require};
 
 /// The headers that concern only their frame, and do not travel with a message.
-const OF_FRAMES: [&str; 8] = [
+const FRAME_HEADERS: [&str; 8] = [
     "ack",
     "content-length",
     "destination",
@@ -17,7 +17,7 @@ const OF_FRAMES: [&str; 8] = [
     "subscription",
     "transaction",
 ];
-const OF_PROPERTIES: [&str; 12] = [
+const PROPERTY_HEADERS: [&str; 12] = [
     "amqp-message-id",
     "app-id",
     "content-encoding",
@@ -32,7 +32,7 @@ const OF_PROPERTIES: [&str; 12] = [
     "user-id",
 ];
 /// The prefix for the name of a message's header that would collide with a header of STOMP itself.
-const ESCAPE: &str = "x-header-";
+const COLLISION_PREFIX: &str = "x-header-";
 const NUMBER_ARGUMENTS: [&str; 8] = [
     "x-consumer-timeout",
     "x-delivery-limit",
@@ -53,62 +53,71 @@ const TEXT_ARGUMENTS: [&str; 6] = [
 ];
 
 fn is_stomp_header(name: &str) -> bool {
-    OF_FRAMES.contains(&name) || OF_PROPERTIES.contains(&name)
+    FRAME_HEADERS.contains(&name) || PROPERTY_HEADERS.contains(&name)
 }
 
-/// Encodes the headers of a SEND as message properties. `reply_queue` replaces a `reply-to` that names a temporary destination.
+/// Encodes the headers of a STOMP SEND as AMQP message properties. `reply_queue` replaces a `reply-to` that names a temporary destination.
 pub(crate) fn properties_of(
     frame: &Frame<'_>,
     reply_queue: Option<&str>,
 ) -> Result<Vec<u8>, Error> {
     for (name, value) in &frame.headers {
-        let short = if OF_PROPERTIES.contains(&&**name) { value } else { name };
+        // AMQP limits the value of a property, and the name of any other header, to 255 bytes.
+        let limited_text = if PROPERTY_HEADERS.contains(&&**name) { value } else { name };
         require(
-            short.len() <= u8::MAX.into(),
+            limited_text.len() <= u8::MAX.into(),
             "Invalid header",
             format_args!("'{name:.40}' has more than 255 bytes."),
         )?;
     }
 
-    let others = frame
+    let user_headers = frame
         .headers
         .iter()
-        .filter(|it| !is_stomp_header(&it.0))
+        .filter(|(name, _)| !is_stomp_header(name))
         .map(|(name, value)| (name.as_bytes(), Value::text(value)));
-    let table: TableBuilder = others.collect();
-    let text = |name| frame.get(name).map(str::as_bytes);
+    let table: TableBuilder = user_headers.collect();
+    let header_bytes = |name| frame.get(name).map(str::as_bytes);
     let properties = Properties {
-        content_type: text("content-type"),
-        content_encoding: text("content-encoding"),
-        headers: Some(table.table()).filter(|it| !it.encoded().is_empty()),
-        delivery_mode: frame.flag("persistent").map(|it| 1 + u8::from(it)),
-        priority: frame.number("priority")?,
-        correlation_id: text("correlation-id"),
+        content_type: header_bytes("content-type"),
+        content_encoding: header_bytes("content-encoding"),
+        headers: Some(table.table()).filter(|table| !table.encoded().is_empty()),
+        delivery_mode: frame
+            .bool_header("persistent")
+            .map(|is_persistent| if is_persistent { 2 } else { 1 }),
+        priority: frame.number_header("priority")?,
+        correlation_id: header_bytes("correlation-id"),
         reply_to: reply_queue
-            .or(frame.get("reply-to").map(|it| it.strip_prefix(REPLY).unwrap_or(it)))
+            .or(frame
+                .get("reply-to")
+                .map(|address| address.strip_prefix(REPLY_QUEUE_PREFIX).unwrap_or(address)))
             .map(str::as_bytes),
-        expiration: text("expiration"),
-        message_id: text("amqp-message-id"),
-        timestamp: frame.number("timestamp")?,
-        kind: text("type"),
-        user_id: text("user-id"),
-        app_id: text("app-id"),
+        expiration: header_bytes("expiration"),
+        message_id: header_bytes("amqp-message-id"),
+        timestamp: frame.number_header("timestamp")?,
+        kind: header_bytes("type"),
+        user_id: header_bytes("user-id"),
+        app_id: header_bytes("app-id"),
         cluster_id: None,
     };
     Ok(properties.encode())
 }
 
-/// Writes the properties and the headers of a message as headers of a frame. Values that are not text are left out.
+/// Writes the AMQP properties and headers of a message as headers of a STOMP frame. Values that are not text are left out.
 pub(crate) fn put_properties(frame: &mut Writer<'_>, properties: &Properties<'_>) {
     let mut put = |name: &str, value: Option<&[u8]>| {
-        if let Some(text) = value.and_then(|it| str::from_utf8(it).ok()) {
+        if let Some(text) = value.and_then(|bytes| str::from_utf8(bytes).ok()) {
             frame.header(name, text);
         }
     };
 
-    let reply_to = properties
-        .reply_to
-        .map(|it| if it.starts_with(b"/") { it.to_vec() } else { [REPLY.as_bytes(), it].concat() });
+    let reply_to = properties.reply_to.map(|address| {
+        if address.starts_with(b"/") {
+            address.to_vec()
+        } else {
+            [REPLY_QUEUE_PREFIX.as_bytes(), address].concat()
+        }
+    });
 
     put("amqp-message-id", properties.message_id);
     put("app-id", properties.app_id);
@@ -116,28 +125,35 @@ pub(crate) fn put_properties(frame: &mut Writer<'_>, properties: &Properties<'_>
     put("content-type", properties.content_type);
     put("correlation-id", properties.correlation_id);
     put("expiration", properties.expiration);
-    put("persistent", properties.delivery_mode.filter(|it| *it == 2).map(|_| &b"true"[..]));
-    put("priority", properties.priority.map(|it| it.to_string()).as_deref().map(str::as_bytes));
+    put("persistent", properties.delivery_mode.filter(|mode| *mode == 2).map(|_| &b"true"[..]));
+    put(
+        "priority",
+        properties.priority.map(|priority| priority.to_string()).as_deref().map(str::as_bytes),
+    );
     put("reply-to", reply_to.as_deref());
-    put("timestamp", properties.timestamp.map(|it| it.to_string()).as_deref().map(str::as_bytes));
+    put(
+        "timestamp",
+        properties.timestamp.map(|timestamp| timestamp.to_string()).as_deref().map(str::as_bytes),
+    );
     put("type", properties.kind);
     put("user-id", properties.user_id);
 
     for (name, value) in properties.headers.into_iter().flatten() {
         let Ok(name) = str::from_utf8(name) else { continue };
+        // A header whose name STOMP uses itself gets a prefix, unless the message has that prefixed name too.
         match is_stomp_header(name) {
-            true if properties.header(&format!("{ESCAPE}{name}")).is_some() => {}
-            true => put(&format!("{ESCAPE}{name}"), value.plain().as_deref()),
+            true if properties.header(&format!("{COLLISION_PREFIX}{name}")).is_some() => {}
+            true => put(&format!("{COLLISION_PREFIX}{name}"), value.plain().as_deref()),
             false => put(name, value.plain().as_deref()),
         }
     }
 }
 
-/// The arguments for the queue of a frame.
+/// Collects the queue arguments among the headers of a STOMP frame, such as `x-message-ttl`, as an AMQP field table.
 pub(crate) fn arguments_of(frame: &Frame<'_>) -> Result<TableBuilder, Error> {
     let mut table = TableBuilder::default();
     for name in NUMBER_ARGUMENTS {
-        if let Some(number) = frame.number(name)? {
+        if let Some(number) = frame.number_header(name)? {
             table.put(name, Value::long(number));
         }
     }
@@ -148,7 +164,7 @@ pub(crate) fn arguments_of(frame: &Frame<'_>) -> Result<TableBuilder, Error> {
         }
     }
 
-    if let Some(is_single) = frame.flag("x-single-active-consumer") {
+    if let Some(is_single) = frame.bool_header("x-single-active-consumer") {
         table.put("x-single-active-consumer", Value::Bool(is_single));
     }
     Ok(table)

@@ -14,9 +14,9 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use listeners::{Load, Mailbox, Outlet, Reservation};
 
-use self::subscriber::{Subscriber, destination_of};
+use self::subscriber::{Subscriber, parse_destination};
 use super::codec::{Frame, Version, Writer};
-use super::error::{Error, error, limit, require};
+use super::error::{Error, error, require, require_within_limit};
 use super::limits::TRANSACTIONS_MAX;
 use crate::session::commit::Commit;
 use crate::session::connection::HostConnection;
@@ -25,14 +25,14 @@ use crate::session::receiver::{Receiver, Settlement, Subscription};
 
 pub(crate) struct Session {
     connection: HostConnection,
-    outlet: Outlet,
+    writer: Outlet,
     version: Version,
     publisher: Publisher,
     /// The memory of the publisher.
-    load: Load,
+    publisher_memory: Load,
     receipts: VecDeque<PendingReceipt>,
     /// The queues whose arguments were checked.
-    declared: HashSet<String>,
+    declared_queues: HashSet<String>,
     /// The queue of each temporary destination.
     reply_queues: HashMap<String, Arc<str>>,
     receiver: Receiver,
@@ -40,17 +40,17 @@ pub(crate) struct Session {
     id_prefix: String,
     subscribers: BTreeMap<Subscription, Subscriber>,
     /// Ended subscriptions with cumulative acknowledgements, whose messages the client may still settle.
-    ended: Vec<Subscription>,
+    ended_subscriptions: Vec<Subscription>,
     transactions: HashMap<String, Transaction>,
 }
 
 /// A receipt that is sent once the messages before it are stored.
 struct PendingReceipt {
-    /// The publisher's number of the last of those messages.
-    after: u64,
+    /// The publish sequence number of the last of those messages.
+    after_sequence: u64,
     id: String,
     /// Counts the receipt in the connection's memory.
-    _load: Load,
+    _memory: Load,
 }
 
 /// An open transaction.
@@ -67,29 +67,29 @@ enum DeferredFrame {
 }
 
 impl Session {
-    pub(crate) fn new(connection: HostConnection, outlet: Outlet, version: Version) -> Session {
+    pub(crate) fn new(connection: HostConnection, writer: Outlet, version: Version) -> Session {
         let publisher = Publisher::new(connection.clone());
-        let receiver = Receiver::new(connection.clone(), outlet.clone());
-        let load = outlet.load(0);
+        let receiver = Receiver::new(connection.clone(), writer.clone());
+        let publisher_memory = writer.load(0);
         let id_prefix = format!("{:016x}-", connection.agent().gateway().env().random.next_u64());
         Session {
             id_prefix,
             connection,
-            outlet,
+            writer,
             version,
             publisher,
-            load,
+            publisher_memory,
             receipts: VecDeque::new(),
-            declared: HashSet::new(),
+            declared_queues: HashSet::new(),
             reply_queues: HashMap::new(),
             receiver,
             subscribers: BTreeMap::new(),
-            ended: Vec::new(),
+            ended_subscriptions: Vec::new(),
             transactions: HashMap::new(),
         }
     }
 
-    /// Carries out the frames in the mailbox until DISCONNECT, an error or the end of the connection. Then closes the session.
+    /// Carries out the STOMP frames in the mailbox until DISCONNECT, an error or the end of the connection. Then closes the session. A receipt is sent only once the messages before it are stored.
     pub(crate) async fn run(mut self, mailbox: Mailbox<Option<Bytes>>) -> Result<(), Error> {
         let end = loop {
             let bytes = match poll_fn(|context| self.poll(context, &mailbox)).await {
@@ -105,17 +105,17 @@ impl Session {
                 break Ok(receipt());
             }
 
-            let outcome = match self.try_at_once(&frame, &bytes) {
-                Ok(false) => Box::pin(self.perform(&frame)).await,
+            let outcome = match self.try_handle_immediately(&frame, &bytes) {
+                Ok(false) => Box::pin(self.handle_frame(&frame)).await,
                 outcome => outcome.map(drop),
             };
             match (outcome, receipt()) {
                 (Err(error), receipt) => break Err(Error { receipt, ..error }),
                 (Ok(()), Some(id)) if self.publisher.is_idle() => self.send_receipt(&id),
                 (Ok(()), Some(id)) => {
-                    let after = self.publisher.last();
-                    let load = self.outlet.load(bytes.len() - frame.body.len());
-                    self.receipts.push_back(PendingReceipt { after, id, _load: load });
+                    let after_sequence = self.publisher.last();
+                    let memory = self.writer.load(bytes.len() - frame.body.len());
+                    self.receipts.push_back(PendingReceipt { after_sequence, id, _memory: memory });
                 }
                 (Ok(()), None) => {}
             }
@@ -123,24 +123,26 @@ impl Session {
         Box::pin(self.close(end)).await
     }
 
-    /// Stores the sent messages, and puts back the unsettled ones. Then sends the receipt of a DISCONNECT, which `end` has.
+    /// Stores the sent messages, requeues the unsettled ones, and deletes the exclusive queues. `end` is the error that ends the session, or the receipt id of a DISCONNECT, which is sent last.
     async fn close(mut self, end: Result<Option<String>, Error>) -> Result<(), Error> {
-        self.outlet.close();
-        let stored = self.store_unless_held().await;
-        let settled = self.receiver.close().await;
-        let stored = if stored.is_ok() { self.store_all().await } else { stored };
+        self.writer.close();
+        // Messages that wait for disk space must not keep the unsettled ones from other consumers.
+        let store_result = self.flush_unless_disk_full().await;
+        let settle_result = self.receiver.close().await;
+        let store_result =
+            if store_result.is_ok() { self.flush_messages().await } else { store_result };
         self.connection.close().await;
 
         let receipt = end?;
-        stored?;
-        settled?;
+        store_result?;
+        settle_result?;
         if let Some(id) = receipt {
             self.send_receipt(&id);
         }
         Ok(())
     }
 
-    /// Returns the next frame, unless the publisher is full. Meanwhile sends receipts, and delivers.
+    /// Returns the next frame, unless the publisher is full. Meanwhile stores messages, sends receipts, and delivers. `None` means that the connection has ended.
     fn poll(
         &mut self,
         context: &mut Context<'_>,
@@ -154,31 +156,33 @@ impl Session {
 
         let was_full = self.publisher.is_full();
         let _ = self.poll_stored(context)?;
+        // The mailbox was not polled above, so nothing else would wake this task for its frames.
         if was_full && !self.publisher.is_full() {
             context.waker().wake_by_ref();
         }
 
-        self.deliver(context)?;
+        self.write_deliveries(context)?;
         Poll::Pending
     }
 
     fn send_receipt(&self, id: &str) {
-        self.outlet
-            .write(|it| Writer::new(it, self.version, "RECEIPT").header("receipt-id", id).end());
+        self.writer.write(|output| {
+            Writer::new(output, self.version, "RECEIPT").header("receipt-id", id).end();
+        });
     }
 
-    /// Carries out a frame that needs no waiting. Returns false for any other frame.
-    fn try_at_once(&mut self, frame: &Frame<'_>, bytes: &[u8]) -> Result<bool, Error> {
+    /// Carries out a frame that needs no waiting, or adds it to its transaction. Returns false for any other frame.
+    fn try_handle_immediately(&mut self, frame: &Frame<'_>, bytes: &[u8]) -> Result<bool, Error> {
         match (frame.command, frame.get("transaction")) {
             ("SEND" | "ACK" | "NACK", Some(id)) => {
                 let deferred = match frame.command {
                     // A copy does not keep other frames in memory.
                     "SEND" => DeferredFrame::Send(Bytes::copy_from_slice(bytes)),
-                    _ => DeferredFrame::Settle(self.settlement_of(frame).map_err(Box::new)),
+                    _ => DeferredFrame::Settle(self.parse_settlement(frame).map_err(Box::new)),
                 };
                 let Transaction { frames, memory } =
                     self.transactions.get_mut(id).ok_or_else(|| unknown_transaction(id))?;
-                limit(
+                require_within_limit(
                     memory.grow(bytes.len()),
                     "resource_error",
                     "The transaction needs more memory than the node has for it.",
@@ -186,10 +190,13 @@ impl Session {
                 frames.push(deferred);
                 Ok(true)
             }
-            ("SEND", None) if self.is_prepared(frame)? => self.send(frame).map(|()| true),
+            ("SEND", None) if self.has_queues_for_send(frame)? => {
+                self.publish(frame).map(|()| true)
+            }
             ("ACK" | "NACK", None) if frame.get("receipt").is_none() => {
-                let Settlement { tags, outcome, only } = self.settlement_of(frame)?;
-                self.receiver.settle(tags, outcome, only);
+                let Settlement { tags, outcome, only: only_subscription } =
+                    self.parse_settlement(frame)?;
+                self.receiver.settle(tags, outcome, only_subscription);
                 Ok(true)
             }
             _ => Ok(false),
@@ -197,9 +204,9 @@ impl Session {
     }
 
     /// Carries out a frame that may have to wait, after the messages before it are stored.
-    async fn perform(&mut self, frame: &Frame<'_>) -> Result<(), Error> {
-        self.store_unless_held().await?;
-        let transaction = || {
+    async fn handle_frame(&mut self, frame: &Frame<'_>) -> Result<(), Error> {
+        self.flush_unless_disk_full().await?;
+        let transaction_id = || {
             frame.get("transaction").ok_or_else(|| {
                 error(
                     "Missing transaction",
@@ -208,15 +215,15 @@ impl Session {
             })
         };
         match frame.command {
-            "SEND" => self.prepare(frame).await.and_then(|()| self.send(frame)),
+            "SEND" => self.declare_queues_for_send(frame).await.and_then(|()| self.publish(frame)),
             "SUBSCRIBE" => self.subscribe(frame).await,
             "UNSUBSCRIBE" => self.unsubscribe(frame).await,
             "ACK" | "NACK" => {
-                let settlement = self.settlement_of(frame)?;
+                let settlement = self.parse_settlement(frame)?;
                 Ok(self.receiver.settle_durably(&[settlement]).await?)
             }
             "BEGIN" => {
-                limit(
+                require_within_limit(
                     self.transactions.len() < TRANSACTIONS_MAX,
                     "resource_error",
                     format_args!("At most {TRANSACTIONS_MAX} transactions are open."),
@@ -226,15 +233,16 @@ impl Session {
                     agent.gateway().budget(),
                     agent.caller(),
                     "stomp",
-                    &self.outlet,
+                    &self.writer,
                 );
-                let earlier = self
-                    .transactions
-                    .insert(transaction()?.to_owned(), Transaction { frames: Vec::new(), memory });
+                let earlier = self.transactions.insert(
+                    transaction_id()?.to_owned(),
+                    Transaction { frames: Vec::new(), memory },
+                );
                 require(earlier.is_none(), "Bad transaction", "The transaction has begun already.")
             }
             "COMMIT" | "ABORT" => {
-                let id = transaction()?;
+                let id = transaction_id()?;
                 let Transaction { frames, memory } =
                     self.transactions.remove(id).ok_or_else(|| unknown_transaction(id))?;
                 if frame.command == "COMMIT" { self.commit(frames, memory).await } else { Ok(()) }
@@ -249,25 +257,25 @@ impl Session {
         }
     }
 
-    /// Commits the frames of a transaction. A faulty frame fails the commit before any other takes effect.
+    /// Commits the frames of a STOMP transaction. An invalid frame fails the commit before any other takes effect.
     async fn commit(
         &mut self,
         frames: Vec<DeferredFrame>,
         memory: Reservation,
     ) -> Result<(), Error> {
-        self.store_all().await?;
+        self.flush_messages().await?;
         let mut commit = Commit::new(&self.publisher, memory);
         let mut settlements = Vec::new();
         for deferred in frames {
             match deferred {
                 DeferredFrame::Send(bytes) => {
                     let frame = Frame::parse(&bytes, self.version)?;
-                    self.prepare(&frame).await?;
-                    let destination = destination_of(&frame)?;
-                    commit.add(&self.message_of(&frame, &destination)?).await?;
+                    self.declare_queues_for_send(&frame).await?;
+                    let destination = parse_destination(&frame)?;
+                    commit.add(&self.build_message(&frame, &destination)?).await?;
                 }
                 DeferredFrame::Settle(settlement) => {
-                    settlements.push(settlement.map_err(|it| *it)?);
+                    settlements.push(settlement.map_err(|error| *error)?);
                 }
             }
         }

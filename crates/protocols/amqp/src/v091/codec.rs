@@ -9,26 +9,34 @@ pub use super::exception::Exception;
 use crate::session::connection::{NewExchange, NewQueue};
 
 /// The bytes of a frame around its payload.
-pub(super) const OVERHEAD: usize = 8;
-const END: u8 = 0xce;
-pub(super) const HEARTBEAT: &[u8] = &[8, 0, 0, 0, 0, 0, 0, END];
+pub(super) const FRAME_OVERHEAD: usize = 8;
+const FRAME_END: u8 = 0xce;
+pub(super) const HEARTBEAT: &[u8] = &[8, 0, 0, 0, 0, 0, 0, FRAME_END];
+
+/// The types of frames.
+const METHOD_FRAME: u8 = 1;
+const HEADER_FRAME: u8 = 2;
+const BODY_FRAME: u8 = 3;
+const HEARTBEAT_FRAME: u8 = 8;
+/// The bytes of a content header before the properties: the class, the weight and the size of the body.
+const CONTENT_HEADER_BYTES: usize = 12;
 
 /// The class and the number of a method.
-pub(super) type Id = (u16, u16);
-pub(super) const CONNECTION_CLOSE: Id = (10, 50);
-pub(super) const CONNECTION_CLOSE_OK: Id = (10, 51);
-pub(super) const UPDATE_SECRET: Id = (10, 70);
-pub(super) const UPDATE_SECRET_OK: Id = (10, 71);
-pub(super) const CHANNEL_OPEN: Id = (20, 10);
-pub(super) const CHANNEL_CLOSE: Id = (20, 40);
-pub(super) const CHANNEL_CLOSE_OK: Id = (20, 41);
-pub(super) const PUBLISH: Id = (60, 40);
+pub(super) type MethodId = (u16, u16);
+pub(super) const CONNECTION_CLOSE: MethodId = (10, 50);
+pub(super) const CONNECTION_CLOSE_OK: MethodId = (10, 51);
+pub(super) const UPDATE_SECRET: MethodId = (10, 70);
+pub(super) const UPDATE_SECRET_OK: MethodId = (10, 71);
+pub(super) const CHANNEL_OPEN: MethodId = (20, 10);
+pub(super) const CHANNEL_CLOSE: MethodId = (20, 40);
+pub(super) const CHANNEL_CLOSE_OK: MethodId = (20, 41);
+pub(super) const BASIC_PUBLISH: MethodId = (60, 40);
 
 /// A frame without its channel.
 #[derive(Debug)]
 pub enum Frame {
     /// A method with its id.
-    Method(Id, Bytes),
+    Method(MethodId, Bytes),
     /// The size of a body, and the properties.
     Header(u64, Bytes),
     /// A part of a body.
@@ -41,36 +49,38 @@ pub enum Frame {
 #[must_use]
 pub fn frame_len(bytes: &[u8]) -> Option<usize> {
     let size = Reader(bytes.get(3..)?).u32().ok()?;
-    Some(usize::try_from(size).ok()?.saturating_add(OVERHEAD))
+    Some(usize::try_from(size).ok()?.saturating_add(FRAME_OVERHEAD))
 }
 
-/// Reads a whole frame. Returns its channel too.
+/// Decodes a complete AMQP 0-9-1 frame. Returns its channel too.
+#[deprecated = "RN:pub:1637492:frame:decode_frame"]
 pub fn frame(bytes: &Bytes) -> Result<(u16, Frame), Exception> {
     let mut reader = Reader(bytes);
     let kind = reader.u8()?;
     let channel = reader.u16()?;
     let mut payload = Reader(reader.long()?);
     Code::FRAME_ERROR
-        .unless(reader.0 == [END], format_args!("type {kind}: invalid_frame_end_marker"))?;
+        .ensure(reader.0 == [FRAME_END], format_args!("type {kind}: invalid_frame_end_marker"))?;
 
     let frame = match kind {
-        1 => Frame::Method((payload.u16()?, payload.u16()?), bytes.slice_ref(payload.0)),
-        2 => {
+        METHOD_FRAME => Frame::Method((payload.u16()?, payload.u16()?), bytes.slice_ref(payload.0)),
+        HEADER_FRAME => {
             let class = payload.u16()?;
             let _weight = payload.u16()?;
             let size = payload.u64()?;
-            Code::UNEXPECTED_FRAME.unless(
-                class == PUBLISH.0,
+            Code::UNEXPECTED_FRAME.ensure(
+                class == BASIC_PUBLISH.0,
                 format_args!(
                     "expected content header for class 60, got one for class {class} instead"
                 ),
             )?;
+            // Only validates the properties; they stay encoded.
             Properties::parse(payload.0)?;
             Frame::Header(size, bytes.slice_ref(payload.0))
         }
-        3 => Frame::Body(bytes.slice_ref(payload.0)),
-        8 => Frame::Heartbeat,
-        _ => return Err(Code::FRAME_ERROR.because(format_args!("type {kind}: unknown_frame"))),
+        BODY_FRAME => Frame::Body(bytes.slice_ref(payload.0)),
+        HEARTBEAT_FRAME => Frame::Heartbeat,
+        _ => return Err(Code::FRAME_ERROR.exception(format_args!("type {kind}: unknown_frame"))),
     };
     Ok((channel, frame))
 }
@@ -95,6 +105,7 @@ pub enum Method<'a> {
         source: &'a str,
         key: &'a str,
         arguments: Table<'a>,
+        #[deprecated = "RN:pub:4007555:is_wanted:is_bind"]
         is_wanted: bool,
     },
     DeclareQueue {
@@ -106,6 +117,7 @@ pub enum Method<'a> {
         source: &'a str,
         key: &'a str,
         arguments: Table<'a>,
+        #[deprecated = "RN:pub:8261187:is_wanted:is_bind"]
         is_wanted: bool,
     },
     Purge {
@@ -161,25 +173,27 @@ pub enum Method<'a> {
 }
 
 /// Reads one byte of flags, the lowest bit first.
-fn bits(reader: &mut Reader<'_>) -> Result<[bool; 5], Exception> {
+fn read_flags(reader: &mut Reader<'_>) -> Result<[bool; 5], Exception> {
     let byte = reader.u8()?;
     Ok([1, 2, 4, 8, 16].map(|bit| byte & bit != 0))
 }
 
-/// Reads a method. Also returns whether the client wants no answer.
-pub fn method(id: Id, arguments: &[u8]) -> Result<(Method<'_>, bool), Exception> {
+/// Decodes the arguments of an AMQP 0-9-1 method, whose `id` has the specification's class and method numbers. Also returns whether the client wants no response.
+#[deprecated = "RN:pub:1165436:method:decode_method"]
+pub fn method(id: MethodId, arguments: &[u8]) -> Result<(Method<'_>, bool), Exception> {
     let reader = &mut Reader(arguments);
-    // These methods begin with an unused number, and then name a queue or an exchange.
+    // The methods of `exchange` and `queue`, and `basic.consume`, `publish` and `get`, begin with an unused number, and then name a queue or an exchange.
     let name = match id {
         (40 | 50, _) | (60, 20 | 40 | 70) => reader.u16().and_then(|_| reader.text())?,
         _ => "",
     };
     Ok(match id {
-        (20, 20) => (Method::Flow { is_active: bits(reader)?[0] }, false),
+        (20, 20) => (Method::Flow { is_active: read_flags(reader)?[0] }, false),
         (30, 10) => (Method::AccessRequest, false),
         (40, 10) => {
             let kind = reader.text()?;
-            let [is_passive, is_durable, is_auto_delete, is_internal, no_wait] = bits(reader)?;
+            let [is_passive, is_durable, is_auto_delete, is_internal, no_wait] =
+                read_flags(reader)?;
             let exchange = NewExchange {
                 name,
                 kind,
@@ -190,13 +204,14 @@ pub fn method(id: Id, arguments: &[u8]) -> Result<(Method<'_>, bool), Exception>
             };
             (Method::DeclareExchange { exchange, is_passive }, no_wait)
         }
-        (40, 20) => bits(reader).map(|[if_unused, no_wait, ..]| {
+        (40, 20) => read_flags(reader).map(|[if_unused, no_wait, ..]| {
             (Method::DeleteExchange { name, if_unused }, no_wait)
         })?,
+        // `exchange.bind` and `exchange.unbind`.
         (40, 30 | 40) => {
             let source = reader.text()?;
             let key = reader.text()?;
-            let [no_wait, ..] = bits(reader)?;
+            let [no_wait, ..] = read_flags(reader)?;
             let arguments = Table::read(reader)?;
             (
                 Method::BindExchange {
@@ -210,7 +225,8 @@ pub fn method(id: Id, arguments: &[u8]) -> Result<(Method<'_>, bool), Exception>
             )
         }
         (50, 10) => {
-            let [is_passive, is_durable, is_exclusive, is_auto_delete, no_wait] = bits(reader)?;
+            let [is_passive, is_durable, is_exclusive, is_auto_delete, no_wait] =
+                read_flags(reader)?;
             let queue = NewQueue {
                 name,
                 is_durable,
@@ -220,10 +236,11 @@ pub fn method(id: Id, arguments: &[u8]) -> Result<(Method<'_>, bool), Exception>
             };
             (Method::DeclareQueue { queue, is_passive }, no_wait)
         }
+        // `queue.bind` and `queue.unbind`, which has no `no-wait`.
         (50, 20 | 50) => {
             let source = reader.text()?;
             let key = reader.text()?;
-            let no_wait = id.1 == 20 && bits(reader)?[0];
+            let no_wait = id.1 == 20 && read_flags(reader)?[0];
             (
                 Method::BindQueue {
                     queue: name,
@@ -235,17 +252,21 @@ pub fn method(id: Id, arguments: &[u8]) -> Result<(Method<'_>, bool), Exception>
                 no_wait,
             )
         }
-        (50, 30) => (Method::Purge { queue: name }, bits(reader)?[0]),
-        (50, 40) => bits(reader).map(|[if_unused, if_empty, no_wait, ..]| {
+        (50, 30) => (Method::Purge { queue: name }, read_flags(reader)?[0]),
+        (50, 40) => read_flags(reader).map(|[if_unused, if_empty, no_wait, ..]| {
             (Method::DeleteQueue { queue: name, if_unused, if_empty }, no_wait)
         })?,
         (60, 10) => (
-            Method::Qos { size: reader.u32()?, count: reader.u16()?, is_global: bits(reader)?[0] },
+            Method::Qos {
+                size: reader.u32()?,
+                count: reader.u16()?,
+                is_global: read_flags(reader)?[0],
+            },
             false,
         ),
         (60, 20) => {
             let tag = reader.text()?;
-            let [_no_local, no_ack, is_exclusive, no_wait, _] = bits(reader)?;
+            let [_no_local, no_ack, is_exclusive, no_wait, _] = read_flags(reader)?;
             (
                 Method::Consume {
                     queue: name,
@@ -257,32 +278,38 @@ pub fn method(id: Id, arguments: &[u8]) -> Result<(Method<'_>, bool), Exception>
                 no_wait,
             )
         }
-        (60, 30) => (Method::Cancel { tag: reader.text()? }, bits(reader)?[0]),
+        (60, 30) => (Method::Cancel { tag: reader.text()? }, read_flags(reader)?[0]),
         (60, 31) => (Method::CancelOk, true),
-        PUBLISH => {
+        BASIC_PUBLISH => {
             let key = reader.text()?;
-            let [is_mandatory, is_immediate, ..] = bits(reader)?;
+            let [is_mandatory, is_immediate, ..] = read_flags(reader)?;
             (Method::Publish { exchange: name, key, is_mandatory, is_immediate }, true)
         }
-        (60, 70) => (Method::Get { queue: name, no_ack: bits(reader)?[0] }, false),
-        (60, 80) => (Method::Ack { tag: reader.u64()?, is_multiple: bits(reader)?[0] }, true),
+        (60, 70) => (Method::Get { queue: name, no_ack: read_flags(reader)?[0] }, false),
+        (60, 80) => (Method::Ack { tag: reader.u64()?, is_multiple: read_flags(reader)?[0] }, true),
+        // `basic.reject`.
         (60, 90) => (
-            Method::Nack { tag: reader.u64()?, is_multiple: false, requeues: bits(reader)?[0] },
+            Method::Nack {
+                tag: reader.u64()?,
+                is_multiple: false,
+                requeues: read_flags(reader)?[0],
+            },
             true,
         ),
-        (60, 100 | 110) => (Method::Recover { requeues: bits(reader)?[0] }, id.1 == 100),
+        // `basic.recover-async`, which has no response, and `basic.recover`.
+        (60, 100 | 110) => (Method::Recover { requeues: read_flags(reader)?[0] }, id.1 == 100),
         (60, 120) => {
             let tag = reader.u64()?;
-            let [is_multiple, requeues, ..] = bits(reader)?;
+            let [is_multiple, requeues, ..] = read_flags(reader)?;
             (Method::Nack { tag, is_multiple, requeues }, true)
         }
-        (85, 10) => (Method::SelectConfirms, bits(reader)?[0]),
+        (85, 10) => (Method::SelectConfirms, read_flags(reader)?[0]),
         (90, 10) => (Method::SelectTransactions, false),
         (90, 20) => (Method::Commit, false),
         (90, 30) => (Method::Rollback, false),
         (class, number) => {
             return Err(Code::COMMAND_INVALID
-                .because(format_args!("unimplemented method {number} of class {class}")));
+                .exception(format_args!("unimplemented method {number} of class {class}")));
         }
     })
 }
@@ -293,8 +320,8 @@ pub(super) enum Field<'a> {
     Byte(u8),
     Short(u16),
     Long(u32),
-    Tag(u64),
-    Text(&'a str),
+    LongLong(u64),
+    ShortString(&'a str),
     /// A long string, or a table.
     Bytes(&'a [u8]),
 }
@@ -307,34 +334,34 @@ impl Field<'_> {
 }
 
 /// Writes the header of a frame whose payload has `size` bytes.
-fn begin(out: &mut Vec<u8>, kind: u8, channel: u16, size: usize) {
+fn put_frame_header(out: &mut Vec<u8>, kind: u8, channel: u16, size: usize) {
     let [high, low] = channel.to_be_bytes();
     let [a, b, c, d] = u32::try_from(size).unwrap_or(u32::MAX).to_be_bytes();
     out.extend([kind, high, low, a, b, c, d]);
 }
 
-/// Appends a method frame with `fields` as its arguments. A text is cut to the 255 bytes of a short string.
-pub(super) fn put_method(output: &mut Output, channel: u16, id: Id, fields: &[Field<'_>]) {
+/// Appends a method frame with `fields` as its arguments. A short string is truncated to 255 bytes.
+pub(super) fn put_method(output: &mut Output, channel: u16, id: MethodId, fields: &[Field<'_>]) {
     let out = output.tail();
     let start = out.len();
-    begin(out, 1, channel, 0);
+    put_frame_header(out, METHOD_FRAME, channel, 0);
     out.extend(((u32::from(id.0) << 16) | u32::from(id.1)).to_be_bytes());
     for field in fields {
         match *field {
-            Field::Byte(it) => out.push(it),
-            Field::Short(it) => out.extend(it.to_be_bytes()),
-            Field::Long(it) => out.extend(it.to_be_bytes()),
-            Field::Tag(it) => out.extend(it.to_be_bytes()),
-            Field::Text(it) => {
-                put_short(out, &it.as_bytes()[..it.floor_char_boundary(u8::MAX.into())]);
+            Field::Byte(byte) => out.push(byte),
+            Field::Short(number) => out.extend(number.to_be_bytes()),
+            Field::Long(number) => out.extend(number.to_be_bytes()),
+            Field::LongLong(number) => out.extend(number.to_be_bytes()),
+            Field::ShortString(text) => {
+                put_short(out, &text.as_bytes()[..text.floor_char_boundary(u8::MAX.into())]);
             }
-            Field::Bytes(it) => put_long(out, it),
+            Field::Bytes(bytes) => put_long(out, bytes),
         }
     }
 
-    out.push(END);
+    out.push(FRAME_END);
     // The size is known only now. It follows the frame's type (1 byte) and channel (2 bytes).
-    let size = u32::try_from(out.len() - start - OVERHEAD).unwrap_or(u32::MAX);
+    let size = u32::try_from(out.len() - start - FRAME_OVERHEAD).unwrap_or(u32::MAX);
     out[start + 3..start + 7].copy_from_slice(&size.to_be_bytes());
 }
 
@@ -349,13 +376,18 @@ pub(super) fn put_close(
         output,
         channel,
         id,
-        &[Field::Short(code.0), Field::Text(text), Field::Short(cause.0), Field::Short(cause.1)],
+        &[
+            Field::Short(code.0),
+            Field::ShortString(text),
+            Field::Short(cause.0),
+            Field::Short(cause.1),
+        ],
     );
 }
 
 /// The size of the frame that has a message's properties.
 pub(super) fn header_frame_bytes(properties: &[u8]) -> usize {
-    OVERHEAD + 12 + properties.len()
+    FRAME_OVERHEAD + CONTENT_HEADER_BYTES + properties.len()
 }
 
 /// Writes the content header and the body frames of a message. If `owner` is given, `body` must be a slice of it, so that it need not be
@@ -369,18 +401,19 @@ pub(super) fn put_content(
     owner: Option<&Bytes>,
 ) {
     let out = output.tail();
-    begin(out, 2, channel, 12 + properties.len());
+    put_frame_header(out, HEADER_FRAME, channel, CONTENT_HEADER_BYTES + properties.len());
+    // Class 60 (`basic`), and the unused weight.
     out.extend([0, 60, 0, 0]);
     out.extend((body.len() as u64).to_be_bytes());
     out.extend_from_slice(properties);
-    out.push(END);
+    out.push(FRAME_END);
 
-    for part in body.chunks(frame_bytes_max - OVERHEAD) {
-        begin(output.tail(), 3, channel, part.len());
+    for part in body.chunks(frame_bytes_max - FRAME_OVERHEAD) {
+        put_frame_header(output.tail(), BODY_FRAME, channel, part.len());
         match owner {
             Some(owner) => output.put_part(part, owner),
             None => output.tail().extend_from_slice(part),
         }
-        output.tail().push(END);
+        output.tail().push(FRAME_END);
     }
 }

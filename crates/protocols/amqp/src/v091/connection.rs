@@ -16,16 +16,16 @@ use listeners::{Duplex, Input, Mailbox, Protocol};
 
 use super::channel::{Channel, Command};
 use super::codec::{
-    self, CHANNEL_CLOSE, CHANNEL_CLOSE_OK, CHANNEL_OPEN, CONNECTION_CLOSE, CONNECTION_CLOSE_OK,
-    Field, Frame, PUBLISH, UPDATE_SECRET, UPDATE_SECRET_OK, put_close, put_method,
+    self, BASIC_PUBLISH, CHANNEL_CLOSE, CHANNEL_CLOSE_OK, CHANNEL_OPEN, CONNECTION_CLOSE,
+    CONNECTION_CLOSE_OK, Field, Frame, UPDATE_SECRET, UPDATE_SECRET_OK, put_close, put_method,
 };
 use super::exception::{Code, Exception};
-use super::terms::ConnectionSetup;
+use super::setup::ConnectionSetup;
 use crate::limits::{CLOSING_TIME, INCOMPLETE_BYTES_MAX};
 use crate::session::connection::ForcedClose;
 
-const CONNECTION_BLOCKED: codec::Id = (10, 60);
-const CONNECTION_UNBLOCKED: codec::Id = (10, 61);
+const CONNECTION_BLOCKED: codec::MethodId = (10, 60);
+const CONNECTION_UNBLOCKED: codec::MethodId = (10, 61);
 
 const EXPECTED_HEADER: &str =
     "expected content header for class 60, got non content header frame instead";
@@ -39,10 +39,10 @@ pub(super) struct ClientConnection {
     forced_close: BoxFuture<'static, ForcedClose>,
     logout: Logout,
     /// Checks the token of `update-secret`.
-    renewal: Option<BoxFuture<'static, Option<Logout>>>,
+    token_renewal: Option<BoxFuture<'static, Option<Logout>>>,
     incomplete: IncompleteBytes,
     /// The connection's socket is not being read.
-    is_unread: bool,
+    is_reading_paused: bool,
     /// The client was told that it is blocked.
     is_blocked: bool,
 }
@@ -58,11 +58,11 @@ struct IncompleteBytes {
 /// The connection's end of a channel.
 struct OpenChannel {
     mailbox: Mailbox<Command>,
-    content: Content,
+    content: PartialPublish,
 }
 
 /// What has arrived of the message that a channel publishes.
-enum Content {
+enum PartialPublish {
     None,
     Method(Bytes),
     Body {
@@ -72,26 +72,27 @@ enum Content {
         body: Vec<u8>,
     },
     /// So many bytes of a message that is too large are still to come.
-    Refused(u64),
+    Discarding(u64),
 }
 
-pub(super) enum End {
+pub(super) enum CloseReason {
     /// The client has sent `connection.close`.
-    Asked,
+    ClientRequested,
     Failed(Exception),
 }
 
-impl From<Exception> for End {
-    fn from(exception: Exception) -> End {
-        End::Failed(exception)
+impl From<Exception> for CloseReason {
+    fn from(exception: Exception) -> CloseReason {
+        CloseReason::Failed(exception)
     }
 }
 
-fn unexpected(text: &str) -> Exception {
-    Code::UNEXPECTED_FRAME.because(text)
+fn unexpected_frame(text: &str) -> Exception {
+    Code::UNEXPECTED_FRAME.exception(text)
 }
 
 impl ClientConnection {
+    /// Creates the state of an AMQP 0-9-1 connection whose handshake is complete.
     pub(super) fn new(setup: ConnectionSetup) -> ClientConnection {
         let forced_close = setup.connection.forced_close().boxed();
         ClientConnection {
@@ -100,13 +101,14 @@ impl ClientConnection {
             open_channels: HashMap::new(),
             channels: FuturesUnordered::new(),
             forced_close,
-            renewal: None,
+            token_renewal: None,
             incomplete: IncompleteBytes::default(),
-            is_unread: false,
+            is_reading_paused: false,
             is_blocked: false,
         }
     }
 
+    /// Serves the connection until it ends, and then closes it. Its input buffer is charged to the memory quota of its user.
     pub(super) async fn run(mut self, mut duplex: Duplex) {
         let gateway = self.setup.connection.agent().gateway().clone();
         duplex
@@ -118,15 +120,16 @@ impl ClientConnection {
 
     /// Waits until the channels have finished their commands, sends `close` or `close-ok`, and closes the socket.
     /// `end` is `None` if the socket has ended.
-    async fn close(mut self, mut duplex: Duplex, mut end: Option<End>) {
-        let ConnectionSetup { connection, outlet, .. } = &*self.setup;
+    async fn close(mut self, mut duplex: Duplex, mut end: Option<CloseReason>) {
+        let ConnectionSetup { connection, outlet: writer, .. } = &*self.setup;
         for (_, channel) in self.open_channels.drain() {
-            channel.mailbox.push(Command::End, outlet, 0);
+            channel.mailbox.push(Command::End, writer, 0);
         }
 
-        let finishing = async {
+        let finish_channels = async {
             while let Some(outcome) = self.channels.next().await {
-                if let (Err(exception), Some(End::Asked)) = (outcome, &end) {
+                // A failure while finishing turns an orderly close into an error.
+                if let (Err(exception), Some(CloseReason::ClientRequested)) = (outcome, &end) {
                     end = Some(exception.into());
                 }
             }
@@ -134,20 +137,23 @@ impl ClientConnection {
         };
 
         // A node without its cluster cannot store anything, so the channels get only a moment to finish.
-        let wait_max =
+        let finish_timeout =
             connection.agent().gateway().obstacle().map_or(CLOSING_TIME, |_| CLOSING_TIME / 100);
-        let is_done = duplex.finish(connection.finish(wait_max, finishing)).await.is_some();
-        let is_clean = is_done && matches!(end, Some(End::Asked));
-        outlet.write(|output| match end {
-            Some(End::Asked) if is_done => put_method(output, 0, CONNECTION_CLOSE_OK, &[]),
-            Some(End::Failed(exception)) => {
+        let is_done =
+            duplex.finish(connection.finish(finish_timeout, finish_channels)).await.is_some();
+        let is_clean = is_done && matches!(end, Some(CloseReason::ClientRequested));
+        writer.write(|output| match end {
+            Some(CloseReason::ClientRequested) if is_done => {
+                put_method(output, 0, CONNECTION_CLOSE_OK, &[]);
+            }
+            Some(CloseReason::Failed(exception)) => {
                 tracing::debug!(reason = exception.text, "AMQP connection ends");
                 put_close(output, 0, &exception);
             }
-            Some(End::Asked) | None => {}
+            Some(CloseReason::ClientRequested) | None => {}
         });
 
-        // The node may be waiting for its connections to end.
+        // The node may be waiting for its connections to end, so this one is dropped before the socket is closed.
         duplex.finish(async {}).await;
         drop(self);
         // The receiver of `close-ok` closes the socket.
@@ -157,196 +163,216 @@ impl ClientConnection {
         duplex.close().await;
     }
 
-    /// Handles `connection.update-secret`. A new token of the same user prolongs the login. Other logins do not expire, and RabbitMQ does
-    /// not check their new secrets.
+    /// Handles `connection.update-secret`. A new OAuth token of the same user prolongs the authentication; it is checked in the background. Other credentials do not expire, and RabbitMQ does not check their new secrets.
     fn update_secret(&mut self, secret: &[u8]) {
-        let Some(entrance) = self.setup.bearer else {
-            return self.setup.outlet.write(|it| put_method(it, 0, UPDATE_SECRET_OK, &[]));
+        let Some(connection_info) = self.setup.bearer else {
+            return self.setup.outlet.write(|output| put_method(output, 0, UPDATE_SECRET_OK, &[]));
         };
         let agent = self.setup.connection.agent().clone();
         let token = String::from_utf8_lossy(secret).into_owned();
-        self.renewal = Some(Box::pin(async move {
-            let guard = agent.gateway().guard();
-            let caller = guard.log_in_bearer(&token, entrance).await.ok()?;
-            (caller.principal() == agent.caller().principal()).then(|| Logout::of(guard, &caller))
+        self.token_renewal = Some(Box::pin(async move {
+            let security = agent.gateway().guard();
+            let caller = security.log_in_bearer(&token, connection_info).await.ok()?;
+            (caller.principal() == agent.caller().principal())
+                .then(|| Logout::of(security, &caller))
         }));
     }
 
-    /// Takes a method for a channel that is not open, which has to be `channel.open`.
-    fn open_channel(&mut self, number: u16, id: codec::Id) -> Result<(), Exception> {
+    /// Handles a method for a channel that is not open, which has to be `channel.open`.
+    fn open_channel(&mut self, channel_number: u16, id: codec::MethodId) -> Result<(), Exception> {
         // Both sides have closed the channel at once.
         if id == CHANNEL_CLOSE_OK {
             return Ok(());
         }
-        Code::CHANNEL_ERROR.unless(id == CHANNEL_OPEN, "expected 'channel.open'")?;
+        Code::CHANNEL_ERROR.ensure(id == CHANNEL_OPEN, "expected 'channel.open'")?;
 
         // A channel that closes counts until its work is done.
         let count = self.channels.len();
         let max = self.setup.channels_max;
-        let has_room = number <= max && count < 2 * usize::from(max);
-        Code::NOT_ALLOWED.limit(
-            has_room,
+        let is_within_limit = channel_number <= max && count < 2 * usize::from(max);
+        Code::NOT_ALLOWED.ensure_within_limit(
+            is_within_limit,
             format_args!(
                 "number of channels opened ({count}) has reached the negotiated channel_max ({max})"
             ),
         )?;
 
         let mailbox = Mailbox::default();
-        let channel = Channel::new(self.setup.clone(), number, mailbox.clone());
+        let channel = Channel::new(self.setup.clone(), channel_number, mailbox.clone());
         self.channels.push(channel.run().boxed());
-        self.open_channels.insert(number, OpenChannel { mailbox, content: Content::None });
+        self.open_channels
+            .insert(channel_number, OpenChannel { mailbox, content: PartialPublish::None });
         Ok(())
     }
 
     /// Passes a method frame to its channel. `basic.publish` waits here for its content.
-    fn take_method(
+    fn handle_method_frame(
         &mut self,
-        number: u16,
-        id: codec::Id,
+        channel_number: u16,
+        id: codec::MethodId,
         arguments: Bytes,
     ) -> Result<(), Exception> {
-        let outlet = &self.setup.outlet;
-        let Some(channel) = self.open_channels.get_mut(&number) else {
-            return self.open_channel(number, id);
+        let writer = &self.setup.outlet;
+        let Some(channel) = self.open_channels.get_mut(&channel_number) else {
+            return self.open_channel(channel_number, id);
         };
 
         match (&channel.content, id) {
-            (Content::Method(_), _) => return Err(unexpected(EXPECTED_HEADER)),
-            (Content::Body { .. } | Content::Refused(_), _) => {
-                return Err(unexpected(EXPECTED_BODY));
+            (PartialPublish::Method(_), _) => return Err(unexpected_frame(EXPECTED_HEADER)),
+            (PartialPublish::Body { .. } | PartialPublish::Discarding(_), _) => {
+                return Err(unexpected_frame(EXPECTED_BODY));
             }
-            (Content::None, CHANNEL_OPEN) => {
-                return Err(Code::CHANNEL_ERROR.because("second 'channel.open' seen"));
+            (PartialPublish::None, CHANNEL_OPEN) => {
+                return Err(Code::CHANNEL_ERROR.exception("second 'channel.open' seen"));
             }
-            (Content::None, PUBLISH) => channel.content = Content::Method(arguments),
-            (Content::None, CHANNEL_CLOSE | CHANNEL_CLOSE_OK) => {
+            (PartialPublish::None, BASIC_PUBLISH) => {
+                channel.content = PartialPublish::Method(arguments);
+            }
+            (PartialPublish::None, CHANNEL_CLOSE | CHANNEL_CLOSE_OK) => {
                 let command = if id == CHANNEL_CLOSE { Command::Close } else { Command::End };
-                channel.mailbox.push(command, outlet, 0);
-                self.open_channels.remove(&number);
+                channel.mailbox.push(command, writer, 0);
+                self.open_channels.remove(&channel_number);
             }
-            (Content::None, _) => {
+            (PartialPublish::None, _) => {
                 let bytes = arguments.len();
-                channel.mailbox.push(Command::Method(id, arguments), outlet, bytes);
+                channel.mailbox.push(Command::Method(id, arguments), writer, bytes);
             }
         }
         Ok(())
     }
 
-    /// Adds a content header or a body frame to a channel's message, and passes the message on once it is complete.
-    fn take_content(&mut self, number: u16, frame: Frame) -> Result<(), Exception> {
+    /// Adds a content header or a body frame to the message that a channel is publishing, and passes the message on once it is complete. The body of a message that is too large is discarded.
+    fn handle_content_frame(&mut self, channel_number: u16, frame: Frame) -> Result<(), Exception> {
         let channel = self
             .open_channels
-            .get_mut(&number)
-            .ok_or_else(|| Code::CHANNEL_ERROR.because("expected 'channel.open'"))?;
-        let outlet = &self.setup.outlet;
+            .get_mut(&channel_number)
+            .ok_or_else(|| Code::CHANNEL_ERROR.exception("expected 'channel.open'"))?;
+        let writer = &self.setup.outlet;
         let IncompleteBytes { arrived, announced } = &mut self.incomplete;
         let publish = |method: Bytes, properties: Bytes, body: Bytes| {
             let bytes = method.len() + properties.len() + body.len();
-            channel.mailbox.push(Command::Publish { method, properties, body }, outlet, bytes);
-            Content::None
+            channel.mailbox.push(Command::Publish { method, properties, body }, writer, bytes);
+            PartialPublish::None
         };
 
-        channel.content = match (std::mem::replace(&mut channel.content, Content::None), frame) {
-            (Content::Method(method), Frame::Header(0, properties)) => {
-                publish(method, properties, Bytes::new())
-            }
-            (Content::Method(method), Frame::Header(size, properties)) => {
-                let max = self.setup.connection.agent().gateway().config().amqp.message_bytes_max;
-                match usize::try_from(size).ok().filter(|it| *it <= max) {
-                    Some(size) => {
-                        *arrived += properties.len();
-                        *announced = *announced + size + properties.len();
-                        Code::RESOURCE_ERROR.limit(
-                            *announced <= INCOMPLETE_BYTES_MAX,
-                            "the channels have begun too many large messages at once",
-                        )?;
-                        Content::Body { method, properties, size, body: Vec::new() }
+        channel.content =
+            match (std::mem::replace(&mut channel.content, PartialPublish::None), frame) {
+                (PartialPublish::Method(method), Frame::Header(0, properties)) => {
+                    publish(method, properties, Bytes::new())
+                }
+                (PartialPublish::Method(method), Frame::Header(size, properties)) => {
+                    let max =
+                        self.setup.connection.agent().gateway().config().amqp.message_bytes_max;
+                    match usize::try_from(size).ok().filter(|size| *size <= max) {
+                        Some(size) => {
+                            *arrived += properties.len();
+                            *announced = *announced + size + properties.len();
+                            Code::RESOURCE_ERROR.ensure_within_limit(
+                                *announced <= INCOMPLETE_BYTES_MAX,
+                                "the channels have begun too many large messages at once",
+                            )?;
+                            PartialPublish::Body { method, properties, size, body: Vec::new() }
+                        }
+                        None => {
+                            channel.mailbox.push(
+                                Command::TooLarge { size, size_max: max },
+                                writer,
+                                0,
+                            );
+                            PartialPublish::Discarding(size)
+                        }
                     }
-                    None => {
-                        channel.mailbox.push(Command::TooLarge { size, size_max: max }, outlet, 0);
-                        Content::Refused(size)
+                }
+                (
+                    PartialPublish::Body { method, properties, size, mut body },
+                    Frame::Body(part),
+                ) => {
+                    Code::FRAME_ERROR.ensure(
+                        body.len() + part.len() <= size,
+                        "the body is longer than its header has announced",
+                    )?;
+                    *arrived += part.len();
+
+                    // A body that comes in one frame is not copied.
+                    let is_single_frame = part.len() == size;
+                    if !is_single_frame {
+                        body.extend_from_slice(&part);
+                    }
+
+                    let is_complete = is_single_frame || body.len() == size;
+                    if is_complete {
+                        *arrived = *arrived - size - properties.len();
+                        *announced = *announced - size - properties.len();
+                        publish(
+                            method,
+                            properties,
+                            if is_single_frame { part } else { body.into() },
+                        )
+                    } else {
+                        PartialPublish::Body { method, properties, size, body }
                     }
                 }
-            }
-            (Content::Body { method, properties, size, mut body }, Frame::Body(part)) => {
-                Code::FRAME_ERROR.unless(
-                    body.len() + part.len() <= size,
-                    "the body is longer than its header has announced",
-                )?;
-                *arrived += part.len();
-
-                // A body that comes in one frame is not copied.
-                let is_single_frame = part.len() == size;
-                if !is_single_frame {
-                    body.extend_from_slice(&part);
+                (PartialPublish::Discarding(bytes_left), Frame::Body(part)) => {
+                    match bytes_left.saturating_sub(part.len() as u64) {
+                        0 => PartialPublish::None,
+                        bytes_left => PartialPublish::Discarding(bytes_left),
+                    }
                 }
-
-                let is_complete = is_single_frame || body.len() == size;
-                if is_complete {
-                    *arrived = *arrived - size - properties.len();
-                    *announced = *announced - size - properties.len();
-                    publish(method, properties, if is_single_frame { part } else { body.into() })
-                } else {
-                    Content::Body { method, properties, size, body }
+                (PartialPublish::None, _) => {
+                    return Err(unexpected_frame(
+                        "expected method frame, got non method frame instead",
+                    ));
                 }
-            }
-            (Content::Refused(left), Frame::Body(part)) => {
-                match left.saturating_sub(part.len() as u64) {
-                    0 => Content::None,
-                    left => Content::Refused(left),
-                }
-            }
-            (Content::None, _) => {
-                return Err(unexpected("expected method frame, got non method frame instead"));
-            }
-            (Content::Method(_), _) => return Err(unexpected(EXPECTED_HEADER)),
-            _ => return Err(unexpected(EXPECTED_BODY)),
-        };
+                (PartialPublish::Method(_), _) => return Err(unexpected_frame(EXPECTED_HEADER)),
+                _ => return Err(unexpected_frame(EXPECTED_BODY)),
+            };
         Ok(())
     }
 }
 
 impl Protocol for ClientConnection {
-    type End = End;
+    type End = CloseReason;
     const NAME: &'static str = "amqp";
 
-    fn check_login(&mut self, context: &mut Context<'_>) -> Result<(), End> {
+    fn check_login(&mut self, context: &mut Context<'_>) -> Result<(), CloseReason> {
         Ok(Code::CONNECTION_FORCED
-            .unless(self.logout.poll(context).is_pending(), "the authentication has ended")?)
+            .ensure(self.logout.poll(context).is_pending(), "the authentication has ended")?)
     }
 
-    fn take(&mut self, input: &mut Input) -> Result<bool, End> {
+    /// Handles the next complete frame of the input. Returns whether there was one.
+    fn take(&mut self, input: &mut Input) -> Result<bool, CloseReason> {
         let Some(len) = codec::frame_len(input.bytes()) else {
             return Ok(false);
         };
 
         let max = self.setup.frame_bytes_max;
         // Some clients do not count the bytes around the payload.
-        Code::FRAME_ERROR.limit(
-            len <= max + codec::OVERHEAD,
-            format_args!("{{frame_too_large,{},{max}}}", len - codec::OVERHEAD),
+        Code::FRAME_ERROR.ensure_within_limit(
+            len <= max + codec::FRAME_OVERHEAD,
+            format_args!("{{frame_too_large,{},{max}}}", len - codec::FRAME_OVERHEAD),
         )?;
 
         let Some(bytes) = input.take(len) else { return Ok(false) };
         match codec::frame(&bytes)? {
             (0, Frame::Heartbeat) => {}
-            (0, Frame::Method(CONNECTION_CLOSE, _)) => return Err(End::Asked),
-            (0, Frame::Method(UPDATE_SECRET, arguments)) if self.renewal.is_none() => {
+            (0, Frame::Method(CONNECTION_CLOSE, _)) => return Err(CloseReason::ClientRequested),
+            (0, Frame::Method(UPDATE_SECRET, arguments)) if self.token_renewal.is_none() => {
                 self.update_secret(fields::Reader(&arguments).long().map_err(Exception::from)?);
             }
             (0, Frame::Method(id, _)) => {
                 return Err(Code::CHANNEL_ERROR
-                    .because("unexpected method in connection state running")
+                    .exception("unexpected method in connection state running")
                     .caused_by(id)
                     .into());
             }
             (0, _) | (_, Frame::Heartbeat) => {
-                return Err(unexpected("the frame is on the wrong channel").into());
+                return Err(unexpected_frame("the frame is on the wrong channel").into());
             }
-            (number, Frame::Method(id, arguments)) => {
-                self.take_method(number, id, arguments).map_err(|it| it.caused_by(id))?;
+            (channel_number, Frame::Method(id, arguments)) => {
+                self.handle_method_frame(channel_number, id, arguments)
+                    .map_err(|exception| exception.caused_by(id))?;
             }
-            (number, content) => self.take_content(number, content)?,
+            (channel_number, content) => self.handle_content_frame(channel_number, content)?,
         }
         Ok(true)
     }
@@ -356,22 +382,25 @@ impl Protocol for ClientConnection {
         (arrived, announced - arrived + codec::frame_len(input.bytes()).unwrap_or(0))
     }
 
-    fn work(&mut self, context: &mut Context<'_>) -> Result<(), End> {
-        if let Poll::Ready(why) = self.forced_close.poll_unpin(context) {
-            let why = match why {
+    /// Drives the connection's channels and the check of a renewed token. An `Err` closes the connection.
+    fn work(&mut self, context: &mut Context<'_>) -> Result<(), CloseReason> {
+        if let Poll::Ready(cause) = self.forced_close.poll_unpin(context) {
+            let cause = match cause {
                 ForcedClose::NodeStops => "broker forced connection closure with reason 'shutdown'",
                 ForcedClose::ClusterLost => "the node has lost its cluster",
                 ForcedClose::Operator => "Closed via management plugin",
             };
-            return Err(Code::CONNECTION_FORCED.because(why).into());
+            return Err(Code::CONNECTION_FORCED.exception(cause).into());
         }
 
-        if let Some(Poll::Ready(renewed)) = self.renewal.as_mut().map(|it| it.poll_unpin(context)) {
-            let refusal =
-                || Code::NOT_ALLOWED.because("New secret was refused").caused_by(UPDATE_SECRET);
-            self.logout = renewed.ok_or_else(refusal)?;
-            self.renewal = None;
-            self.setup.outlet.write(|it| put_method(it, 0, UPDATE_SECRET_OK, &[]));
+        if let Some(Poll::Ready(new_logout)) =
+            self.token_renewal.as_mut().map(|renewal| renewal.poll_unpin(context))
+        {
+            let rejection =
+                || Code::NOT_ALLOWED.exception("New secret was refused").caused_by(UPDATE_SECRET);
+            self.logout = new_logout.ok_or_else(rejection)?;
+            self.token_renewal = None;
+            self.setup.outlet.write(|output| put_method(output, 0, UPDATE_SECRET_OK, &[]));
             self.check_login(context)?;
         }
 
@@ -379,26 +408,32 @@ impl Protocol for ClientConnection {
             outcome?;
         }
 
-        self.set_blocked(self.is_unread);
+        // The wait for disk space may have begun or ended.
+        self.set_blocked(self.is_reading_paused);
         Ok(())
     }
 
-    fn set_blocked(&mut self, is_unread: bool) {
-        let is_held = self.setup.connection.flow().is_held();
-        let is_blocked = is_unread || is_held;
-        self.is_unread = is_unread;
-        if std::mem::replace(&mut self.is_blocked, is_blocked) == is_blocked {
+    /// Sends RabbitMQ's `connection.blocked` or `unblocked` if that state has changed, and the client supports them. A connection is blocked while its socket is not read, or its messages wait for disk space.
+    fn set_blocked(&mut self, is_reading_paused: bool) {
+        let is_waiting_for_disk = self.setup.connection.flow().is_held();
+        let is_blocked = is_reading_paused || is_waiting_for_disk;
+        self.is_reading_paused = is_reading_paused;
+        let was_blocked = std::mem::replace(&mut self.is_blocked, is_blocked);
+        if was_blocked == is_blocked {
             return;
         }
 
-        let why =
-            if is_held { "low on disk" } else { "low on memory, or a queue cannot store messages" };
+        let reason = if is_waiting_for_disk {
+            "low on disk"
+        } else {
+            "low on memory, or a queue cannot store messages"
+        };
         self.setup.outlet.write(|output| {
             if !self.setup.knows_blocked {
                 return;
             }
             if is_blocked {
-                put_method(output, 0, CONNECTION_BLOCKED, &[Field::Text(why)]);
+                put_method(output, 0, CONNECTION_BLOCKED, &[Field::ShortString(reason)]);
             } else {
                 put_method(output, 0, CONNECTION_UNBLOCKED, &[]);
             }
@@ -407,6 +442,7 @@ impl Protocol for ClientConnection {
 }
 
 impl From<gateway::Error> for Exception {
+    /// Converts an error of the broker to the AMQP 0-9-1 exception with the closest reply code.
     fn from(error: gateway::Error) -> Exception {
         error.note_limit("amqp");
         match error.kind {
@@ -417,7 +453,7 @@ impl From<gateway::Error> for Exception {
                 Code::PRECONDITION_FAILED
             }
             Kind::Busy => Code::RESOURCE_ERROR,
-            // Clients answer this by connecting again, perhaps to another node.
+            // Clients react to this by connecting again, perhaps to another node.
             Kind::Unavailable | Kind::TimedOut | Kind::Failed | Kind::Unsupported => {
                 Code::CONNECTION_FORCED
             }
@@ -427,6 +463,6 @@ impl From<gateway::Error> for Exception {
             | Kind::NoOffset
             | Kind::OutOfSequence => Code::CONNECTION_FORCED,
         }
-        .because(error.message)
+        .exception(error.message)
     }
 }

@@ -4,6 +4,7 @@ use std::fmt::Display;
 
 /// A reply code with its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[deprecated = "RN:pub:7126322:Code:ReplyCode"]
 pub struct Code(pub u16, &'static str);
 
 /// An error for a client.
@@ -31,21 +32,27 @@ impl Code {
     pub(crate) const NOT_ALLOWED: Code = Code(530, "NOT_ALLOWED");
     pub(crate) const NOT_IMPLEMENTED: Code = Code(540, "NOT_IMPLEMENTED");
 
-    pub(crate) fn because(self, why: impl Display) -> Exception {
-        Exception { code: self, text: format!("{} - {why}", self.1), cause: (0, 0) }
+    pub(crate) fn exception(self, reason: impl Display) -> Exception {
+        Exception { code: self, text: format!("{} - {reason}", self.1), cause: (0, 0) }
     }
 
-    /// Like [`Code::unless`] for a limit, whose refusals are logged and counted.
-    pub(crate) fn limit(self, holds: bool, why: impl Display) -> Result<(), Exception> {
-        self.unless(holds, why).inspect_err(|it| broker::refusals::note("amqp", &it.text))
+    /// Like [`ReplyCode::ensure`], for a condition that enforces a limit. A violation is also logged and counted.
+    pub(crate) fn ensure_within_limit(
+        self,
+        condition: bool,
+        reason: impl Display,
+    ) -> Result<(), Exception> {
+        self.ensure(condition, reason)
+            .inspect_err(|exception| broker::refusals::note("amqp", &exception.text))
     }
 
-    pub(crate) fn unless(self, holds: bool, why: impl Display) -> Result<(), Exception> {
-        if holds { Ok(()) } else { Err(self.because(why)) }
+    pub(crate) fn ensure(self, condition: bool, reason: impl Display) -> Result<(), Exception> {
+        if condition { Ok(()) } else { Err(self.exception(reason)) }
     }
 }
 
 impl Exception {
+    /// Whether this is a connection error. The codes 403 to 406 close only their channel.
     pub(crate) fn closes_connection(&self) -> bool {
         !(403..=406).contains(&self.code.0)
     }
@@ -57,6 +64,6 @@ impl Exception {
 
 impl From<fields::Malformed> for Exception {
     fn from(malformed: fields::Malformed) -> Exception {
-        Code::FRAME_ERROR.because(format_args!("cannot decode: {malformed}"))
+        Code::FRAME_ERROR.exception(format_args!("cannot decode: {malformed}"))
     }
 }

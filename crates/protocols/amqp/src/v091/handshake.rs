@@ -1,4 +1,4 @@
-//! From the protocol header to an open connection: start, login, tune and open.
+//! From the protocol header to an open connection: start, authentication, tune and open.
 
 use std::io;
 use std::time::Duration;
@@ -8,14 +8,21 @@ use fields::{Reader, Table, TableBuilder, Value};
 use gateway::{Agent, Kind};
 use listeners::Serving;
 
-use super::codec::{self, Field, Frame, Id, put_close, put_method};
+use super::codec::{self, Field, Frame, MethodId, put_close, put_method};
 use super::connection::ClientConnection;
 use super::exception::{Code, Exception};
-use super::terms::ConnectionSetup;
+use super::setup::ConnectionSetup;
 use crate::agent::AmqpAgent;
-use crate::driver::clients::{Greeting, Tuning};
-use crate::guest::{UnauthenticatedClient, plain};
+use crate::driver::clients::{HandshakeInfo, Tuning};
+use crate::guest::{UnauthenticatedClient, parse_sasl_plain};
 use crate::limits::{CHANNELS_MAX, FRAME_BYTES_MAX, HANDSHAKE_FRAME_BYTES_MAX, HEARTBEAT_SECONDS};
+
+const CONNECTION_START: MethodId = (10, 10);
+const CONNECTION_START_OK: MethodId = (10, 11);
+const CONNECTION_TUNE: MethodId = (10, 30);
+const CONNECTION_TUNE_OK: MethodId = (10, 31);
+const CONNECTION_OPEN: MethodId = (10, 40);
+const CONNECTION_OPEN_OK: MethodId = (10, 41);
 
 /// The standard's smallest limit for frames.
 const FRAME_BYTES_MIN: u32 = 4_096;
@@ -31,46 +38,49 @@ const CAPABILITIES: [&str; 9] = [
     "publisher_confirms",
 ];
 
-enum Failure {
-    Gone(io::Error),
-    Refused(Exception),
+enum HandshakeError {
+    Io(io::Error),
+    Rejected(Exception),
 }
 
-impl<T: Into<Exception>> From<T> for Failure {
-    fn from(exception: T) -> Failure {
-        Failure::Refused(exception.into())
+impl<T: Into<Exception>> From<T> for HandshakeError {
+    fn from(exception: T) -> HandshakeError {
+        HandshakeError::Rejected(exception.into())
     }
 }
 
-/// Runs the handshake, and returns the future that serves the connection. A refused client gets `connection.close`.
-pub(crate) async fn open(mut guest: UnauthenticatedClient) -> io::Result<Serving> {
-    match negotiate(&mut guest).await {
+/// Runs the AMQP 0-9-1 handshake, and returns the task that serves the connection, with its caller. A rejected client gets `connection.close`.
+pub(crate) async fn run_handshake(mut client: UnauthenticatedClient) -> io::Result<Serving> {
+    match negotiate(&mut client).await {
         Ok(setup) => {
             let caller = setup.connection.agent().caller().clone();
-            Ok((Box::pin(ClientConnection::new(setup).run(guest.duplex)), Some(caller)))
+            Ok((Box::pin(ClientConnection::new(setup).run(client.duplex)), Some(caller)))
         }
-        Err(Failure::Gone(error)) => Err(error),
-        Err(Failure::Refused(exception)) => {
+        Err(HandshakeError::Io(error)) => Err(error),
+        Err(HandshakeError::Rejected(exception)) => {
             tracing::debug!(reason = exception.text, "AMQP client refused");
-            guest.duplex.outlet().write(|it| put_close(it, 0, &exception));
-            Ok(guest.leave())
+            client.duplex.outlet().write(|output| put_close(output, 0, &exception));
+            Ok(client.close())
         }
     }
 }
 
 /// Waits for the next method, and returns its arguments. Fails unless it is the `expected` one.
-async fn expect(guest: &mut UnauthenticatedClient, expected: Id) -> Result<Bytes, Failure> {
+async fn expect_method(
+    client: &mut UnauthenticatedClient,
+    expected: MethodId,
+) -> Result<Bytes, HandshakeError> {
     loop {
-        let input = &mut guest.duplex.input;
+        let input = &mut client.duplex.input;
         let len = codec::frame_len(input.bytes());
-        Code::FRAME_ERROR.unless(len <= Some(HANDSHAKE_FRAME_BYTES_MAX), "frame_too_large")?;
-        match len.and_then(|it| input.take(it)).map(|it| codec::frame(&it)).transpose()? {
-            None => guest.duplex.fill().await.map_err(Failure::Gone)?,
+        Code::FRAME_ERROR.ensure(len <= Some(HANDSHAKE_FRAME_BYTES_MAX), "frame_too_large")?;
+        match len.and_then(|len| input.take(len)).map(|frame| codec::frame(&frame)).transpose()? {
+            None => client.duplex.fill().await.map_err(HandshakeError::Io)?,
             Some((0, Frame::Method(id, arguments))) if id == expected => return Ok(arguments),
             Some((0, Frame::Heartbeat)) => {}
             Some(_) => {
                 return Err(Code::COMMAND_INVALID
-                    .because(format_args!("expected method {} of class 10", expected.1))
+                    .exception(format_args!("expected method {} of class 10", expected.1))
                     .into());
             }
         }
@@ -78,32 +88,34 @@ async fn expect(guest: &mut UnauthenticatedClient, expected: Id) -> Result<Bytes
 }
 
 /// Sends `connection.start`, with the broker's capabilities and SASL mechanisms.
-fn start(guest: &UnauthenticatedClient) {
+fn send_start(client: &UnauthenticatedClient) {
     let capabilities: TableBuilder =
-        CAPABILITIES.into_iter().map(|it| (it.as_bytes(), Value::Bool(true))).collect();
-    let mut server = TableBuilder::default();
-    server
+        CAPABILITIES.into_iter().map(|name| (name.as_bytes(), Value::Bool(true))).collect();
+    let mut server_properties = TableBuilder::default();
+    server_properties
         .put("capabilities", Value::Table(capabilities.table()))
         .put("product", Value::text("Walser"));
-    server
+    server_properties
         .put("version", Value::text(env!("CARGO_PKG_VERSION")))
         .put("platform", Value::text("Rust"));
 
     let mechanisms: &[u8] =
-        if guest.certified.is_some() { b"PLAIN AMQPLAIN EXTERNAL" } else { b"PLAIN AMQPLAIN" };
+        if client.certified.is_some() { b"PLAIN AMQPLAIN EXTERNAL" } else { b"PLAIN AMQPLAIN" };
     let fields = [
+        // The protocol's major and minor version.
         Field::Byte(0),
         Field::Byte(9),
-        Field::Bytes(server.table().encoded()),
+        Field::Bytes(server_properties.table().encoded()),
         Field::Bytes(mechanisms),
         Field::Bytes(b"en_US"),
     ];
-    guest.duplex.outlet().write(|it| put_method(it, 0, (10, 10), &fields));
+    client.duplex.outlet().write(|output| put_method(output, 0, CONNECTION_START, &fields));
 }
 
-fn credentials<'a>(mechanism: &str, response: &'a [u8]) -> Option<(&'a str, &'a [u8])> {
+/// Returns the user and the password in a SASL response. `None` for a mechanism without them, or a malformed response.
+fn parse_credentials<'a>(mechanism: &str, response: &'a [u8]) -> Option<(&'a str, &'a [u8])> {
     match mechanism {
-        "PLAIN" => plain(response),
+        "PLAIN" => parse_sasl_plain(response),
         "AMQPLAIN" => {
             let table = Table::parse(response).ok()?;
             Some((table.get("LOGIN")?.as_text()?, table.get("PASSWORD")?.as_text()?.as_bytes()))
@@ -112,45 +124,46 @@ fn credentials<'a>(mechanism: &str, response: &'a [u8]) -> Option<(&'a str, &'a 
     }
 }
 
-fn shortened(name: &str) -> &str {
+fn truncate_name(name: &str) -> &str {
     &name[..name.floor_char_boundary(gateway::limits::ID_BYTES_MAX)]
 }
 
 /// Encodes as many client properties as fit in 1 KiB. They are retained for operators to see.
-fn kept_properties(client: Table<'_>) -> Vec<u8> {
+fn retained_client_properties(client_properties: Table<'_>) -> Vec<u8> {
     const BYTES_MAX: usize = 1_024;
 
-    let mut kept = Vec::new();
-    for property in client {
+    let mut retained = Vec::new();
+    for property in client_properties {
         let encoded: TableBuilder = [property].into_iter().collect();
-        if kept.len() + encoded.table().encoded().len() <= BYTES_MAX {
-            kept.extend_from_slice(encoded.table().encoded());
+        if retained.len() + encoded.table().encoded().len() <= BYTES_MAX {
+            retained.extend_from_slice(encoded.table().encoded());
         }
     }
-    kept.shrink_to_fit();
-    kept
+    retained.shrink_to_fit();
+    retained
 }
 
 /// Exchanges `start`, `tune` and `open` with the client: authenticates it, agrees on the limits, and enters its virtual host.
-async fn negotiate(guest: &mut UnauthenticatedClient) -> Result<ConnectionSetup, Failure> {
-    start(guest);
-    let outlet = guest.duplex.outlet().clone();
-    let start_ok = expect(guest, (10, 11)).await?;
+async fn negotiate(client: &mut UnauthenticatedClient) -> Result<ConnectionSetup, HandshakeError> {
+    send_start(client);
+    let writer = client.duplex.outlet().clone();
+    let start_ok = expect_method(client, CONNECTION_START_OK).await?;
     let reader = &mut Reader(&start_ok);
     let client_properties = Table::read(reader)?;
     let mechanism = reader.text()?;
     let response = reader.long()?;
-    let (user, password) = credentials(mechanism, response).unzip();
-    let refusal = || {
-        Code::ACCESS_REFUSED.because(format_args!("Login was refused using authentication mechanism {mechanism}. For details see the broker logfile."))
+    let (user, password) = parse_credentials(mechanism, response).unzip();
+    let login_error = || {
+        Code::ACCESS_REFUSED.exception(format_args!("Login was refused using authentication mechanism {mechanism}. For details see the broker logfile."))
     };
-    let caller = guest.log_in(user, password.unwrap_or_default()).await.ok_or_else(refusal)?;
+    let caller =
+        client.authenticate(user, password.unwrap_or_default()).await.ok_or_else(login_error)?;
 
-    outlet.write(|it| {
+    writer.write(|output| {
         put_method(
-            it,
+            output,
             0,
-            (10, 30),
+            CONNECTION_TUNE,
             &[
                 Field::Short(CHANNELS_MAX),
                 Field::Long(FRAME_BYTES_MAX),
@@ -159,7 +172,7 @@ async fn negotiate(guest: &mut UnauthenticatedClient) -> Result<ConnectionSetup,
         );
     });
 
-    let tune_ok = expect(guest, (10, 31)).await?;
+    let tune_ok = expect_method(client, CONNECTION_TUNE_OK).await?;
     let reader = &mut Reader(&tune_ok);
     let channels_max = reader.u16()?;
     let frame_bytes_max = reader.u32()?;
@@ -168,51 +181,58 @@ async fn negotiate(guest: &mut UnauthenticatedClient) -> Result<ConnectionSetup,
 
     // Zero asks for no limit of the client's own.
     let frame_bytes_max = if frame_bytes_max == 0 { FRAME_BYTES_MAX } else { frame_bytes_max };
-    let is_agreed = channels_max <= CHANNELS_MAX
+    let is_within_limits = channels_max <= CHANNELS_MAX
         && (FRAME_BYTES_MIN..=FRAME_BYTES_MAX).contains(&frame_bytes_max);
-    Code::NOT_ALLOWED.unless(is_agreed, format_args!("channel_max is at most {CHANNELS_MAX}, and frame_max is {FRAME_BYTES_MIN} to {FRAME_BYTES_MAX}"))?;
+    Code::NOT_ALLOWED.ensure(is_within_limits, format_args!("channel_max is at most {CHANNELS_MAX}, and frame_max is {FRAME_BYTES_MIN} to {FRAME_BYTES_MAX}"))?;
 
-    let opening = expect(guest, (10, 40)).await?;
-    let name = client_properties.get("connection_name").and_then(Value::as_text).unwrap_or("amqp");
-    if let Some(reason) = guest.counts.refusal_of(&caller) {
-        return Err(Code::NOT_ALLOWED.because(reason).caused_by((10, 40)).into());
+    let open_arguments = expect_method(client, CONNECTION_OPEN).await?;
+    let client_name =
+        client_properties.get("connection_name").and_then(Value::as_text).unwrap_or("amqp");
+    if let Some(reason) = client.counts.refusal_of(&caller) {
+        return Err(Code::NOT_ALLOWED.exception(reason).caused_by(CONNECTION_OPEN).into());
     }
-    let agent = AmqpAgent::new(Agent::new(guest.gateway.clone(), caller, shortened(name).into()));
-    let connection = agent.connect(Reader(&opening).text()?).map_err(|error| match error.kind {
-        Kind::NotFound => Code::NOT_ALLOWED.because(error.message).caused_by((10, 40)),
-        _ => error.into(),
-    })?;
+    let agent = AmqpAgent::new(Agent::new(
+        client.gateway.clone(),
+        caller,
+        truncate_name(client_name).into(),
+    ));
+    let connection =
+        agent.connect(Reader(&open_arguments).text()?).map_err(|error| match error.kind {
+            Kind::NotFound => Code::NOT_ALLOWED.exception(error.message).caused_by(CONNECTION_OPEN),
+            _ => error.into(),
+        })?;
 
     // A broker without authentication takes the client's word for its user name.
-    let claimed_user = if guest.gateway.guard().is_open() { user } else { None };
-    let greeting = Greeting {
+    let claimed_user = if client.gateway.guard().is_open() { user } else { None };
+    let handshake = HandshakeInfo {
         protocol: "AMQP 0-9-1".to_owned(),
-        user: claimed_user.map_or(connection.user(), shortened).into(),
-        properties: kept_properties(client_properties),
+        user: claimed_user.map_or(connection.user(), truncate_name).into(),
+        properties: retained_client_properties(client_properties),
         tuning: Some(Tuning {
-            listener: guest.listener,
-            has_tls: guest.has_tls,
-            mechanism: shortened(mechanism).into(),
+            listener: client.listener,
+            has_tls: client.has_tls,
+            mechanism: truncate_name(mechanism).into(),
             channels_max,
             frame_bytes_max,
             heartbeat_seconds,
         }),
     };
 
-    let admitted = connection.admit(greeting).await;
-    admitted.map_err(|it| Code::NOT_ALLOWED.because(it.message).caused_by((10, 40)))?;
+    let limit_check = connection.complete_handshake(handshake).await;
+    limit_check
+        .map_err(|error| Code::NOT_ALLOWED.exception(error.message).caused_by(CONNECTION_OPEN))?;
 
-    outlet.write(|it| put_method(it, 0, (10, 41), &[Field::Text("")]));
-    guest.duplex.beat(codec::HEARTBEAT, heartbeat / 2, 2 * heartbeat);
+    writer.write(|output| put_method(output, 0, CONNECTION_OPEN_OK, &[Field::ShortString("")]));
+    client.duplex.beat(codec::HEARTBEAT, heartbeat / 2, 2 * heartbeat);
 
     let capabilities = client_properties.get("capabilities");
-    let has_capability = |name| matches!(&capabilities, Some(Value::Table(it)) if it.get(name) == Some(Value::Bool(true)));
+    let has_capability = |client_name| matches!(&capabilities, Some(Value::Table(table)) if table.get(client_name) == Some(Value::Bool(true)));
     Ok(ConnectionSetup {
         connection,
-        outlet,
+        outlet: writer,
         user: claimed_user.map(Into::into),
-        bearer: (user == Some(listeners::BEARER) && !guest.gateway.guard().is_open())
-            .then_some(guest.entrance),
+        bearer: (user == Some(listeners::BEARER) && !client.gateway.guard().is_open())
+            .then_some(client.entrance),
         channels_max: if channels_max == 0 { CHANNELS_MAX } else { channels_max },
         frame_bytes_max: frame_bytes_max as usize,
         knows_blocked: has_capability("connection.blocked"),

@@ -2,11 +2,11 @@
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
-use super::failure::{Failure, INVALID_FIELD, failure};
+use super::failure::{Failure, INVALID_FIELD, amqp_error};
 
 /// The exchange behind the topics of JMS.
-pub(super) const TOPICS: &str = "amq.topic";
-const QUEUES: &str = "/queues/";
+pub(super) const TOPIC_EXCHANGE: &str = "amq.topic";
+const QUEUES_PREFIX: &str = "/queues/";
 
 #[derive(Clone, Debug)]
 pub(super) enum Address {
@@ -15,65 +15,76 @@ pub(super) enum Address {
     /// `/exchanges/NAME/KEY`.
     Exchange(String, String),
     /// A bare name of a queue, which is declared on demand.
-    Bare(String),
+    BareQueue(String),
     /// A bare name that is a key of `amq.topic`.
     Topic(String),
 }
 
-const IN_NAMES: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
-const IN_ADDRESSES: &AsciiSet = &IN_NAMES.remove(b'.').remove(b'~');
+const ESCAPED_IN_NAMES: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
+const ESCAPED_IN_ADDRESSES: &AsciiSet = &ESCAPED_IN_NAMES.remove(b'.').remove(b'~');
 
 /// Percent-decodes a part of an address. `None` if it is malformed, or not UTF-8.
-pub(super) fn decoded(text: &str) -> Option<String> {
+pub(super) fn percent_decode(text: &str) -> Option<String> {
     // The library keeps a stray `%`, and each real escape shortens the text by two bytes.
     let decoded = percent_decode_str(text).decode_utf8().ok()?;
     (decoded.len() + 2 * text.matches('%').count() == text.len()).then(|| decoded.into_owned())
 }
 
 /// Percent-encodes a name that becomes a part of a queue's name.
-pub(super) fn encoded(text: &str) -> String {
-    utf8_percent_encode(text, IN_NAMES).to_string()
+pub(super) fn encode_for_queue_name(text: &str) -> String {
+    utf8_percent_encode(text, ESCAPED_IN_NAMES).to_string()
 }
 
 impl Address {
     /// Parses the address of a link: `/queues/NAME`, `/exchanges/NAME/KEY` or a bare name. `is_topic` makes a bare name that of a topic.
     pub(super) fn parse(text: &str, is_topic: bool) -> Result<Address, Failure> {
-        let address = if let Some(name) = text.strip_prefix(QUEUES) {
-            decoded(name).filter(|it| !it.is_empty() && !name.contains('/')).map(Address::Queue)
+        let address = if let Some(name) = text.strip_prefix(QUEUES_PREFIX) {
+            percent_decode(name)
+                .filter(|queue| !queue.is_empty() && !name.contains('/'))
+                .map(Address::Queue)
         } else if let Some(rest) = text.strip_prefix("/exchanges/") {
             let (exchange, key) = rest.split_once('/').unwrap_or((rest, ""));
-            decoded(exchange)
-                .filter(|it| !it.is_empty())
-                .zip(decoded(key))
+            percent_decode(exchange)
+                .filter(|exchange| !exchange.is_empty())
+                .zip(percent_decode(key))
                 .map(|(exchange, key)| Address::Exchange(exchange, key))
         } else {
-            (!text.is_empty() && !text.starts_with('/'))
-                .then(|| if is_topic { Address::Topic } else { Address::Bare }(text.to_owned()))
+            let is_bare_name = !text.is_empty() && !text.starts_with('/');
+            is_bare_name.then(|| {
+                if is_topic {
+                    Address::Topic(text.to_owned())
+                } else {
+                    Address::BareQueue(text.to_owned())
+                }
+            })
         };
-        address.ok_or_else(|| failure(INVALID_FIELD, format_args!("'{text:.200}' is no address; use /queues/NAME, /exchanges/NAME/KEY or a bare name")))
+        address.ok_or_else(|| amqp_error(INVALID_FIELD, format_args!("'{text:.200}' is no address; use /queues/NAME, /exchanges/NAME/KEY or a bare name")))
     }
 
-    /// The exchange and the routing key of a message that is sent there.
+    /// Returns the exchange and the routing key of a message that is sent to this address.
     pub(super) fn route(&self) -> (&str, &str) {
         match self {
-            Address::Queue(name) | Address::Bare(name) => ("", name),
+            Address::Queue(name) | Address::BareQueue(name) => ("", name),
             Address::Exchange(exchange, key) => (exchange, key),
-            Address::Topic(key) => (TOPICS, key),
+            Address::Topic(key) => (TOPIC_EXCHANGE, key),
         }
     }
 }
 
-/// The `reply-to` of AMQP 0-9-1 for an address.
-pub(super) fn queue_of(address: &str) -> String {
-    address.strip_prefix(QUEUES).and_then(decoded).unwrap_or_else(|| address.to_owned())
+/// Converts an AMQP 1.0 address to the `reply-to` of AMQP 0-9-1, which is the name of a queue.
+pub(super) fn to_queue_name(address: &str) -> String {
+    address
+        .strip_prefix(QUEUES_PREFIX)
+        .and_then(percent_decode)
+        .unwrap_or_else(|| address.to_owned())
 }
 
-/// The inverse of [`queue_of`].
-pub(super) fn of_queue(name: &str) -> String {
-    format!("{QUEUES}{}", in_address(name))
+/// Returns the AMQP 1.0 address of the queue `name`.
+pub(super) fn from_queue_name(name: &str) -> String {
+    format!("{QUEUES_PREFIX}{}", encode_for_address(name))
 }
 
 /// Percent-encodes a name that becomes a part of an address.
-pub(super) fn in_address(name: &str) -> impl std::fmt::Display {
-    utf8_percent_encode(name, IN_ADDRESSES)
+pub(super) fn encode_for_address(name: &str) -> impl std::fmt::Display {
+    utf8_percent_encode(name, ESCAPED_IN_ADDRESSES)
 }

@@ -14,19 +14,19 @@ use gateway::Kind;
 use listeners::{Duplex, Input, Mailbox, Protocol};
 
 use super::failure::{
-    FORCED, Failure, INVALID_FIELD, LIMIT_EXCEEDED, LOCKED, NOT_ALLOWED, NOT_FOUND, failure,
-    require,
+    CONNECTION_FORCED, Failure, INVALID_FIELD, LIMIT_EXCEEDED, NOT_ALLOWED, NOT_FOUND,
+    RESOURCE_LOCKED, amqp_error, require,
 };
 use super::frames::{self, BEGIN, CLOSE, END, put_frame};
 use super::session::Session;
-use super::terms::ConnectionSetup;
-use super::types::{Value, descriptor};
+use super::setup::ConnectionSetup;
+use super::types::{Value, read_descriptor};
 use crate::limits::{CHANNELS_MAX, CLOSING_TIME, FRAME_BYTES_MAX};
 use crate::session::connection::ForcedClose;
 
 pub(super) struct ClientConnection {
     setup: Arc<ConnectionSetup>,
-    /// `None` ends a session without an answer, and so does a `close`.
+    /// `None` ends a session without a response, and so does a `close`.
     mailboxes: HashMap<u16, Mailbox<Option<Bytes>>>,
     /// Any failure of a session ends the connection.
     sessions: FuturesUnordered<BoxFuture<'static, Result<(), Failure>>>,
@@ -35,6 +35,7 @@ pub(super) struct ClientConnection {
 }
 
 impl ClientConnection {
+    /// Creates the state of an AMQP 1.0 connection whose handshake is complete.
     pub(super) fn new(setup: ConnectionSetup) -> ClientConnection {
         let forced_close = setup.connection.forced_close().boxed();
         ClientConnection {
@@ -46,6 +47,7 @@ impl ClientConnection {
         }
     }
 
+    /// Serves the connection until it ends, and then closes it. Its input buffer is charged to the memory quota of its user.
     pub(super) async fn run(mut self, mut duplex: Duplex) {
         let gateway = self.setup.connection.agent().gateway().clone();
         duplex
@@ -55,17 +57,16 @@ impl ClientConnection {
         Box::pin(self.close(duplex, end)).await;
     }
 
-    /// Waits until the sessions have finished, sends `close` with the first failure, and closes the socket.
-    /// `end` is `None` if the socket has ended.
+    /// Waits until the sessions have finished, sends `close` with the first error, and closes the socket. `end` is `None` if the socket has ended, and `Some(None)` after the client's `close`.
     async fn close(mut self, mut duplex: Duplex, end: Option<Option<Failure>>) {
-        let ConnectionSetup { connection, outlet, .. } = &*self.setup;
+        let ConnectionSetup { connection, outlet: writer, .. } = &*self.setup;
         let is_connected = end.is_some();
         let mut cause = end.flatten();
         for (_, mailbox) in self.mailboxes.drain() {
-            mailbox.push(None, outlet, 0);
+            mailbox.push(None, writer, 0);
         }
 
-        let finishing = async {
+        let finish_sessions = async {
             while let Some(outcome) = self.sessions.next().await {
                 cause = cause.take().or(outcome.err());
             }
@@ -73,16 +74,18 @@ impl ClientConnection {
         };
 
         // A node without its cluster cannot store anything, so the sessions get only a moment to finish.
-        let wait_max =
+        let finish_timeout =
             connection.agent().gateway().obstacle().map_or(CLOSING_TIME, |_| CLOSING_TIME / 100);
-        if duplex.finish(connection.finish(wait_max, finishing)).await.is_none() {
-            cause = cause.or(Some(failure(FORCED, "the cluster does not answer")));
+        if duplex.finish(connection.finish(finish_timeout, finish_sessions)).await.is_none() {
+            cause = cause.or(Some(amqp_error(CONNECTION_FORCED, "the cluster does not answer")));
         }
 
         if is_connected {
-            let close =
-                Value::composite(CLOSE, [cause.as_ref().map(Failure::value).unwrap_or_default()]);
-            duplex.finish(async { outlet.write(|it| put_frame(it, 0, &close, 0)) }).await;
+            let close = Value::composite(
+                CLOSE,
+                [cause.as_ref().map(Failure::to_value).unwrap_or_default()],
+            );
+            duplex.finish(async { writer.write(|output| put_frame(output, 0, &close, 0)) }).await;
         }
 
         drop(self);
@@ -113,9 +116,14 @@ impl Protocol for ClientConnection {
     const NAME: &'static str = "amqp";
 
     fn check_login(&mut self, context: &mut Context<'_>) -> Result<(), Option<Failure>> {
-        Ok(require(self.logout.poll(context).is_pending(), FORCED, "the authentication has ended")?)
+        Ok(require(
+            self.logout.poll(context).is_pending(),
+            CONNECTION_FORCED,
+            "the authentication has ended",
+        )?)
     }
 
+    /// Passes the next complete frame of the input to its session. Returns whether there was one. `Err(None)` means that the client has closed the connection.
     fn take(&mut self, input: &mut Input) -> Result<bool, Option<Failure>> {
         let Some(len) = frames::frame_len(input.bytes()) else { return Ok(false) };
         require(
@@ -130,8 +138,9 @@ impl Protocol for ClientConnection {
         if body.is_empty() {
             return Ok(true);
         }
-        let code = descriptor(&mut Reader(body)).map_err(Failure::from)?;
+        let code = read_descriptor(&mut Reader(body)).map_err(Failure::from)?;
 
+        // Each session gets the `close`, so that it knows that the client has left in order.
         if code == CLOSE {
             for (_, mailbox) in self.mailboxes.drain() {
                 mailbox.push(Some(bytes.slice_ref(body)), &self.setup.outlet, 0);
@@ -144,7 +153,7 @@ impl Protocol for ClientConnection {
         }
 
         let mailbox = self.mailboxes.get(&channel).ok_or_else(|| {
-            failure(NOT_ALLOWED, format_args!("channel {channel} has no session"))
+            amqp_error(NOT_ALLOWED, format_args!("channel {channel} has no session"))
         })?;
         mailbox.push(Some(bytes.slice_ref(body)), &self.setup.outlet, len);
         if code == END {
@@ -153,6 +162,7 @@ impl Protocol for ClientConnection {
         Ok(true)
     }
 
+    /// Returns the memory of messages that are still arriving: the bytes that have come and are not counted elsewhere, and at most how many more are needed.
     fn incomplete(&self, input: &Input) -> (usize, usize) {
         let frame_len = frames::frame_len(input.bytes()).unwrap_or(0);
         if self.setup.outlet.partial_bytes() == 0 {
@@ -164,14 +174,15 @@ impl Protocol for ClientConnection {
         (0, frame_len + config.amqp.message_bytes_max)
     }
 
+    /// Drives the connection's sessions. An `Err` closes the connection.
     fn work(&mut self, context: &mut Context<'_>) -> Result<(), Option<Failure>> {
-        if let Poll::Ready(why) = self.forced_close.poll_unpin(context) {
-            let why = match why {
+        if let Poll::Ready(cause) = self.forced_close.poll_unpin(context) {
+            let cause = match cause {
                 ForcedClose::NodeStops => "the node stops",
                 ForcedClose::ClusterLost => "the node has lost its cluster",
                 ForcedClose::Operator => "an operator has closed the connection",
             };
-            return Err(Some(failure(FORCED, why)));
+            return Err(Some(amqp_error(CONNECTION_FORCED, cause)));
         }
 
         while let Poll::Ready(Some(outcome)) = self.sessions.poll_next_unpin(context) {
@@ -182,22 +193,25 @@ impl Protocol for ClientConnection {
 }
 
 impl From<gateway::Error> for Failure {
+    /// Converts an error of the broker to the closest AMQP 1.0 error condition.
     fn from(error: gateway::Error) -> Failure {
         let condition = match error.kind {
             Kind::Denied => "amqp:unauthorized-access",
             Kind::NotFound | Kind::NoTopic => NOT_FOUND,
-            Kind::NotHeld => LOCKED,
+            Kind::NotHeld => RESOURCE_LOCKED,
             Kind::Invalid | Kind::BadFilter | Kind::BadTime => INVALID_FIELD,
             Kind::Conflict => "amqp:precondition-failed",
             Kind::TooLarge => "amqp:link:message-size-exceeded",
             Kind::Busy => LIMIT_EXCEEDED,
-            Kind::Unavailable | Kind::TimedOut | Kind::Failed | Kind::Unsupported => FORCED,
+            Kind::Unavailable | Kind::TimedOut | Kind::Failed | Kind::Unsupported => {
+                CONNECTION_FORCED
+            }
             Kind::BadGroup
             | Kind::Ended
             | Kind::OutOfRange
             | Kind::NoOffset
-            | Kind::OutOfSequence => FORCED,
+            | Kind::OutOfSequence => CONNECTION_FORCED,
         };
-        failure(condition, error.message)
+        amqp_error(condition, error.message)
     }
 }

@@ -7,39 +7,43 @@ use super::types::Value;
 
 /// An error for a client.
 #[derive(Debug)]
+#[deprecated = "RN:pub:8113949:Failure:AmqpError"]
 pub struct Failure {
     /// One of the standard's names.
     pub condition: &'static str,
     /// Its cause, for people.
+    #[deprecated = "RN:pub:9777416:text:description"]
     pub text: String,
 }
 
-/// Clients answer this by connecting again, perhaps to another node.
-pub(super) const FORCED: &str = "amqp:connection:forced";
+/// Clients react to this by connecting again, perhaps to another node.
+pub(super) const CONNECTION_FORCED: &str = "amqp:connection:forced";
 pub(super) const INVALID_FIELD: &str = "amqp:invalid-field";
 pub(super) const NOT_ALLOWED: &str = "amqp:not-allowed";
 pub(super) const NOT_FOUND: &str = "amqp:not-found";
 pub(super) const LIMIT_EXCEEDED: &str = "amqp:resource-limit-exceeded";
-pub(super) const LOCKED: &str = "amqp:resource-locked";
+pub(super) const RESOURCE_LOCKED: &str = "amqp:resource-locked";
 
-pub(super) fn failure(condition: &'static str, text: impl Display) -> Failure {
+/// Creates an AMQP 1.0 error. One about an exceeded limit is also logged and counted.
+pub(super) fn amqp_error(condition: &'static str, text: impl Display) -> Failure {
     if condition.ends_with("-exceeded") {
         broker::refusals::note("amqp", &text);
     }
     Failure { condition, text: text.to_string() }
 }
 
+/// Fails with the AMQP 1.0 error `condition` unless `is_satisfied`.
 pub(super) fn require(
-    holds: bool,
+    is_satisfied: bool,
     condition: &'static str,
     text: impl Display,
 ) -> Result<(), Failure> {
-    if holds { Ok(()) } else { Err(failure(condition, text)) }
+    if is_satisfied { Ok(()) } else { Err(amqp_error(condition, text)) }
 }
 
 impl Failure {
     /// The error as an AMQP value. Its text is truncated, so that it fits in the smallest frame size.
-    pub(super) fn value(&self) -> Value<'_> {
+    pub(super) fn to_value(&self) -> Value<'_> {
         Value::composite(
             ERROR,
             [
@@ -49,14 +53,14 @@ impl Failure {
         )
     }
 
-    /// Returns `Err` for a failure that has to end the connection, and `Ok` for one that ends only a link or rejects a message.
-    pub(super) fn unless_forced(self) -> Result<Failure, Failure> {
-        if self.condition == FORCED { Err(self) } else { Ok(self) }
+    /// Returns `Err` for an error that has to end the connection, and `Ok` for one that ends only a link or rejects a message.
+    pub(super) fn propagate_if_fatal(self) -> Result<Failure, Failure> {
+        if self.condition == CONNECTION_FORCED { Err(self) } else { Ok(self) }
     }
 }
 
 impl From<fields::Malformed> for Failure {
     fn from(malformed: fields::Malformed) -> Failure {
-        failure("amqp:decode-error", malformed)
+        amqp_error("amqp:decode-error", malformed)
     }
 }

@@ -39,21 +39,23 @@ pub fn frame_len(bytes: &[u8]) -> Option<usize> {
 }
 
 /// Splits a whole frame into its channel and its body. The body of a heartbeat is empty.
+#[deprecated = "RN:pub:8400837:frame:split_frame"]
 pub fn frame(bytes: &[u8]) -> Result<(u16, &[u8]), Malformed> {
     let mut reader = Reader(bytes);
     let _size = reader.u32()?;
-    let words = reader.u8()?;
+    let header_words = reader.u8()?;
     let _kind = reader.u8()?;
     let channel = reader.u16()?;
+    // Skips the extended header. Its size is in words of four bytes, and includes the two that are read.
     reader.bytes(
         4 * usize::from(
-            words.checked_sub(2).ok_or(Malformed("a frame's body begins in its header"))?,
+            header_words.checked_sub(2).ok_or(Malformed("a frame's body begins in its header"))?,
         ),
     )?;
     Ok((channel, reader.0))
 }
 
-/// Writes a frame up to its payload of so many bytes.
+/// Writes an AMQP 1.0 frame with `performative`. The caller appends a payload of `payload_len` bytes, which the frame's size includes.
 pub(super) fn put_frame(
     output: &mut Output,
     channel: u16,
@@ -63,7 +65,9 @@ pub(super) fn put_frame(
     let out = output.tail();
     let [high, low] = channel.to_be_bytes();
     let start = out.len();
-    out.extend([0, 0, 0, 0, 2, (performative.code() >= Some(SASL_MECHANISMS)).into(), high, low]);
+    let is_sasl = performative.descriptor_code() >= Some(SASL_MECHANISMS);
+    // The size, which is filled in below; the header's length in words; the frame type; the channel.
+    out.extend([0, 0, 0, 0, 2, u8::from(is_sasl), high, low]);
     performative.write(out);
     let size = u32::try_from(out.len() - start + payload_len).unwrap_or(u32::MAX);
     out[start..start + 4].copy_from_slice(&size.to_be_bytes());

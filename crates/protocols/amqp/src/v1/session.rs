@@ -4,9 +4,9 @@
 
 mod attaching;
 mod delivering;
-mod managing;
+mod management_links;
+mod receiving;
 mod subscriptions;
-mod taking;
 mod transactions;
 mod transfers;
 
@@ -20,11 +20,14 @@ use bytes::Bytes;
 use fields::Reader;
 use listeners::{Load, Mailbox};
 
-use self::transfers::{OutgoingTransfer, PartialMessage, PendingOutcome, Service, Transaction};
+use self::transfers::{
+    BrokerEndpoint, OutgoingTransfer, PartialMessage, PendingOutcome, Transaction,
+};
 use super::address::Address;
-use super::failure::{Failure, INVALID_FIELD, NOT_ALLOWED, failure};
+use super::failure::{Failure, INVALID_FIELD, NOT_ALLOWED, amqp_error};
+use super::field_index::begin;
 use super::frames::{ATTACH, BEGIN, CLOSE, DETACH, DISPOSITION, END, FLOW, TRANSFER, put_frame};
-use super::terms::ConnectionSetup;
+use super::setup::ConnectionSetup;
 use super::types::Value;
 use crate::driver::rpc::Outcome;
 use crate::limits::LINKS_MAX;
@@ -32,98 +35,106 @@ use crate::session::publisher::Publisher;
 use crate::session::receiver::{Receiver, Subscription};
 
 /// The node's windows. Every `flow` opens them anew, and the socket holds a fast sender back.
-const WINDOW: u32 = i32::MAX.unsigned_abs();
+const SESSION_WINDOW: u32 = i32::MAX.unsigned_abs();
 
 pub(super) struct Session {
     setup: Arc<ConnectionSetup>,
     channel: u16,
-    next_incoming: u32,
-    next_outgoing: u32,
+    next_incoming_id: u32,
+    next_outgoing_id: u32,
     /// How many more transfer frames the client takes.
-    window: u32,
+    remote_incoming_window: u32,
     links: HashMap<u32, Link>,
     publisher: Publisher,
     /// The memory of the publisher.
-    load: Load,
+    publisher_memory: Load,
     /// The messages whose outcome waits for the publisher, in order.
-    pending: VecDeque<PendingOutcome>,
+    pending_outcomes: VecDeque<PendingOutcome>,
     receiver: Receiver,
-    handles: BTreeMap<Subscription, u32>,
-    sending: Option<OutgoingTransfer>,
-    /// The answers of `/management` that are not sent yet.
-    answers: VecDeque<(Bytes, tokio::sync::OwnedSemaphorePermit)>,
+    handles_by_subscription: BTreeMap<Subscription, u32>,
+    outgoing_transfer: Option<OutgoingTransfer>,
+    /// The responses of `/management` that are not sent yet.
+    management_responses: VecDeque<(Bytes, tokio::sync::OwnedSemaphorePermit)>,
     /// Set while messages wait for the client's flow control.
-    withheld: Option<std::sync::Arc<()>>,
+    flow_control_guard: Option<std::sync::Arc<()>>,
     transactions: HashMap<u64, Transaction>,
-    last_transaction: u64,
+    last_transaction_id: u64,
 }
 
 #[derive(Default)]
 struct Link {
-    role: Role,
+    role: LinkRole,
     /// The standard's `delivery-count` and `link-credit`.
-    count: u32,
+    delivery_count: u32,
     credit: u32,
     /// A temporary queue, which is deleted with the link.
-    temporary: Option<Arc<Queue>>,
+    temporary_queue: Option<Arc<Queue>>,
     /// The queue of a durable subscription. It is deleted if the link is closed, and stays if that is only detached.
-    durable: Option<Arc<str>>,
+    durable_queue: Option<Arc<str>>,
 }
 
 #[derive(Default)]
-enum Role {
+enum LinkRole {
     /// The node has detached the link, and waits for the client to do the same.
     #[default]
     Detached,
     /// The client sends. Without an address, each message has its own.
     Incoming {
         address: Option<Arc<Address>>,
-        service: Option<Service>,
-        arrival: Option<Box<PartialMessage>>,
+        service: Option<BrokerEndpoint>,
+        partial_message: Option<Box<PartialMessage>>,
     },
     /// The client receives. A link without a subscription only ends a durable one.
     Outgoing { subscription: Option<Subscription>, is_settled: bool },
-    /// The client receives the answers of `/management`.
-    Answers,
+    /// The client receives the responses of `/management`.
+    ManagementResponses,
+}
+
+/// Why the node sends a `flow` frame.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FlowKind {
+    /// It reports the windows and the credit.
+    State,
+    /// It also tells the client that its drain is complete.
+    DrainComplete,
 }
 
 /// Reads a mandatory numeric field of a frame.
-fn required(frame: &Value<'_>, index: usize) -> Result<u32, Failure> {
-    frame
-        .at(index)
-        .number()
-        .ok_or_else(|| failure(INVALID_FIELD, format_args!("field {index} of a frame is missing")))
+fn required_field(frame: &Value<'_>, index: usize) -> Result<u32, Failure> {
+    frame.field(index).number().ok_or_else(|| {
+        amqp_error(INVALID_FIELD, format_args!("field {index} of a frame is missing"))
+    })
 }
 
 impl Session {
     pub(super) fn new(setup: Arc<ConnectionSetup>, channel: u16) -> Session {
         let publisher = Publisher::new(setup.connection.clone());
         let receiver = Receiver::new(setup.connection.clone(), setup.outlet.clone());
-        let load = setup.outlet.load(0);
+        let publisher_memory = setup.outlet.load(0);
         Session {
             setup,
             channel,
-            next_incoming: 0,
-            next_outgoing: 0,
-            window: 0,
+            next_incoming_id: 0,
+            next_outgoing_id: 0,
+            remote_incoming_window: 0,
             links: HashMap::new(),
             publisher,
-            load,
-            pending: VecDeque::new(),
+            publisher_memory,
+            pending_outcomes: VecDeque::new(),
             receiver,
-            handles: BTreeMap::new(),
-            sending: None,
-            answers: VecDeque::new(),
-            withheld: None,
+            handles_by_subscription: BTreeMap::new(),
+            outgoing_transfer: None,
+            management_responses: VecDeque::new(),
+            flow_control_guard: None,
             transactions: HashMap::new(),
-            last_transaction: 0,
+            last_transaction_id: 0,
         }
     }
 
-    fn send<'a>(&self, code: u64, fields: impl Into<Vec<Value<'a>>>) {
+    fn send_performative<'a>(&self, code: u64, fields: impl Into<Vec<Value<'a>>>) {
         self.setup
             .outlet
-            .write(|it| put_frame(it, self.channel, &Value::composite(code, fields), 0));
+            .write(|output| put_frame(output, self.channel, &Value::composite(code, fields), 0));
     }
 
     pub(super) async fn run(mut self, mailbox: Mailbox<Option<Bytes>>) -> Result<(), Failure> {
@@ -131,25 +142,25 @@ impl Session {
         Box::pin(self.close(end)).await
     }
 
-    /// Takes frames until the session or its connection ends. Returns whether the client has sent `end`.
+    /// Handles frames until the session or its connection ends. Returns whether the client has sent `end`, which needs a response.
     async fn serve(&mut self, mailbox: &Mailbox<Option<Bytes>>) -> Result<bool, Failure> {
         while let Some(body) = poll_fn(|context| self.poll(context, mailbox)).await? {
             let mut reader = Reader(&body);
             let frame = Value::read(&mut reader)?;
-            match frame.code().unwrap_or_default() {
-                BEGIN => self.begin(&frame)?,
+            match frame.descriptor_code().unwrap_or_default() {
+                BEGIN => self.handle_begin(&frame)?,
                 TRANSFER => {
-                    if let Some((arrival, payload)) =
-                        self.assemble(&frame, body.slice_ref(reader.0))?
-                        && !self.try_take(&arrival, &payload)?
+                    if let Some((transfer, payload)) =
+                        self.assemble_transfer(&frame, body.slice_ref(reader.0))?
+                        && !self.try_handle_message(&transfer, &payload)?
                     {
-                        Box::pin(self.take_after_waiting(&arrival, &payload)).await?;
+                        Box::pin(self.handle_message_after_flush(&transfer, &payload)).await?;
                     }
                 }
-                FLOW => self.flow(&frame)?,
-                DISPOSITION => self.settle(&frame)?,
-                ATTACH => Box::pin(self.attach(&frame)).await?,
-                DETACH => Box::pin(self.detach(&frame)).await?,
+                FLOW => self.handle_flow(&frame)?,
+                DISPOSITION => self.handle_disposition(&frame)?,
+                ATTACH => Box::pin(self.handle_attach(&frame)).await?,
+                DETACH => Box::pin(self.handle_detach(&frame)).await?,
                 code @ (END | CLOSE) => {
                     for transaction in std::mem::take(&mut self.transactions).into_values() {
                         self.roll_back(transaction);
@@ -158,7 +169,7 @@ impl Session {
                     return Ok(code == END);
                 }
                 _ => {
-                    return Err(failure(
+                    return Err(amqp_error(
                         NOT_ALLOWED,
                         "a session got a frame that it does not know",
                     ));
@@ -168,44 +179,51 @@ impl Session {
         Ok(false)
     }
 
-    /// Takes the client's `begin`, and answers it.
-    fn begin(&mut self, frame: &Value<'_>) -> Result<(), Failure> {
-        let next_outgoing_id = required(frame, 1)?;
-        let incoming_window = required(frame, 2)?;
-        self.next_incoming = next_outgoing_id;
-        self.window = incoming_window;
+    /// Handles the client's `begin`, and responds to it.
+    fn handle_begin(&mut self, frame: &Value<'_>) -> Result<(), Failure> {
+        let next_outgoing_id = required_field(frame, begin::NEXT_OUTGOING_ID)?;
+        let incoming_window = required_field(frame, begin::INCOMING_WINDOW)?;
+        self.next_incoming_id = next_outgoing_id;
+        self.remote_incoming_window = incoming_window;
 
         let remote_channel = Value::Unsigned(self.channel.into(), 2);
         let first_id = Value::uint(0);
-        let window = Value::uint(WINDOW);
+        let window = Value::uint(SESSION_WINDOW);
         let handle_max = Value::uint(LINKS_MAX - 1);
-        self.send(BEGIN, [remote_channel, first_id, window.clone(), window, handle_max]);
+        self.send_performative(
+            BEGIN,
+            [remote_channel, first_id, window.clone(), window, handle_max],
+        );
         Ok(())
     }
 
-    /// Stores the published messages, puts back the unsettled ones, and deletes temporary queues. Answers the client's `end`.
+    /// Stores the published messages, requeues the unsettled ones, and deletes temporary queues. `end` is the error that ends the session, or whether the client has sent `end`, which gets its response last.
     async fn close(mut self, end: Result<bool, Failure>) -> Result<(), Failure> {
         if end.is_err() {
             self.setup.outlet.close();
         }
 
-        let stored = self.store_unless_held().await;
-        let settled = self.receiver.close().await;
-        let stored = if stored.is_ok() { self.store_all().await } else { stored };
-        for queue in std::mem::take(&mut self.links).into_values().filter_map(|it| it.temporary) {
+        // Messages that wait for disk space must not keep the unsettled ones from other consumers.
+        let store_result = self.flush_unless_disk_full().await;
+        let settle_result = self.receiver.close().await;
+        let store_result =
+            if store_result.is_ok() { self.flush_messages().await } else { store_result };
+        for queue in
+            std::mem::take(&mut self.links).into_values().filter_map(|link| link.temporary_queue)
+        {
             self.setup.connection.discard(&queue).await?;
         }
 
-        let is_asked = end?;
-        stored?;
-        settled?;
-        if is_asked {
-            self.send(END, []);
+        let client_sent_end = end?;
+        store_result?;
+        settle_result?;
+        if client_sent_end {
+            self.send_performative(END, []);
         }
         Ok(())
     }
 
-    /// Returns the next frame, unless the publisher is full. Meanwhile reports stored messages, and delivers.
+    /// Returns the next frame, unless the publisher is full. Meanwhile stores messages, reports their outcomes, and delivers. `None` means that the connection has ended.
     fn poll(
         &mut self,
         context: &mut Context<'_>,
@@ -219,52 +237,60 @@ impl Session {
 
         let was_full = self.publisher.is_full();
         let _ = self.poll_stored(context)?;
+        // The mailbox was not polled above, so nothing else would wake this task for its frames.
         if was_full && !self.publisher.is_full() {
             context.waker().wake_by_ref();
         }
 
-        self.deliver(context)?;
+        self.write_deliveries(context)?;
         Poll::Pending
     }
 
-    /// What becomes of the messages that a client has not settled when it closes in order.
+    /// Returns what becomes of the messages that a client has not settled when it closes in order. Qpid JMS settles all that its program has seen, so its other messages do not count as failed deliveries.
     fn outcome_at_close(&self) -> Outcome {
         if self.setup.is_jms { Outcome::Release } else { Outcome::Requeue }
     }
 
-    fn link(&mut self, handle: u32) -> Result<&mut Link, Failure> {
+    /// Returns the link with this handle. Fails if there is none.
+    fn link_mut(&mut self, handle: u32) -> Result<&mut Link, Failure> {
         self.links.get_mut(&handle).ok_or_else(|| {
-            failure(
+            amqp_error(
                 "amqp:session:unattached-handle",
                 format_args!("no link has the handle {handle}"),
             )
         })
     }
 
-    /// Tells the state of the session, and that of a link.
-    fn send_flow(&self, handle: Option<u32>, is_drained: bool) {
-        let mut fields =
-            Vec::from([self.next_incoming, WINDOW, self.next_outgoing, WINDOW].map(Value::uint));
-        if let Some((handle, link)) = handle.and_then(|it| self.links.get_key_value(&it)) {
+    /// Sends a `flow` frame with the session's windows and, given a `handle`, the delivery count and the credit of that link.
+    fn send_flow(&self, handle: Option<u32>, kind: FlowKind) {
+        let mut fields = Vec::from(
+            [self.next_incoming_id, SESSION_WINDOW, self.next_outgoing_id, SESSION_WINDOW]
+                .map(Value::uint),
+        );
+        if let Some((handle, link)) = handle.and_then(|handle| self.links.get_key_value(&handle)) {
             fields.extend([
                 Value::uint(*handle),
-                Value::uint(link.count),
+                Value::uint(link.delivery_count),
                 Value::uint(link.credit),
                 Value::Null,
-                Value::Bool(is_drained),
+                Value::Bool(kind == FlowKind::DrainComplete),
             ]);
         }
-        self.send(FLOW, fields);
+        self.send_performative(FLOW, fields);
     }
 
-    /// Ends a link from the node's side. The client's `detach` cleans up.
-    fn refuse(&mut self, handle: u32, why: &Failure) {
+    /// Closes a link from the node's side, with an error. The client's `detach` then cleans up.
+    fn detach_with_error(&mut self, handle: u32, error: &Failure) {
         if let Some(link) =
-            self.links.get_mut(&handle).filter(|it| !matches!(it.role, Role::Detached))
+            self.links.get_mut(&handle).filter(|link| !matches!(link.role, LinkRole::Detached))
         {
-            link.role = Role::Detached;
-            link.durable = None;
-            self.send(DETACH, [Value::uint(handle), Value::Bool(true), why.value()]);
+            link.role = LinkRole::Detached;
+            // The queue of a durable subscription must survive that `detach`.
+            link.durable_queue = None;
+            self.send_performative(
+                DETACH,
+                [Value::uint(handle), Value::Bool(true), error.to_value()],
+            );
         }
     }
 }

@@ -52,12 +52,12 @@ pub enum Value<'a> {
 
 static NULL: Value<'static> = Value::Null;
 
-fn text(bytes: &[u8]) -> Result<&str, Malformed> {
+fn decode_utf8(bytes: &[u8]) -> Result<&str, Malformed> {
     str::from_utf8(bytes).map_err(|_| Malformed("a string is not UTF-8"))
 }
 
-/// The bytes of a value after its constructor and its length.
-fn content<'a>(reader: &mut Reader<'a>, code: u8) -> Result<&'a [u8], Malformed> {
+/// Reads the bytes of an AMQP 1.0 value whose type `code` has been read. The code's upper four bits say how many there are: none, a fixed width, or a length of one or four bytes.
+fn read_content<'a>(reader: &mut Reader<'a>, code: u8) -> Result<&'a [u8], Malformed> {
     match code >> 4 {
         0x4 => Ok(&[]),
         class @ 0x5..=0x9 => reader.bytes(1 << (class - 5)),
@@ -67,55 +67,63 @@ fn content<'a>(reader: &mut Reader<'a>, code: u8) -> Result<&'a [u8], Malformed>
     }
 }
 
-/// Reads the descriptor that a value begins with.
-pub(super) fn descriptor(reader: &mut Reader<'_>) -> Result<u64, Malformed> {
+/// Reads the descriptor that an AMQP 1.0 described value begins with, as a number. A symbolic descriptor is translated, and an unknown one gives `u64::MAX`.
+pub(super) fn read_descriptor(reader: &mut Reader<'_>) -> Result<u64, Malformed> {
+    // A zero byte, and then an unsigned long or a symbol.
     let (0, code @ (0x44 | 0x53 | 0x80 | 0xa3 | 0xb3)) = (reader.u8()?, reader.u8()?) else {
         return Err(Malformed("a descriptor is missing"));
     };
-    Ok(match Value::read_as(reader, code, 0)? {
+    Ok(match Value::read_with_code(reader, code, 0)? {
         Value::Symbol("apache.org:no-local-filter:list") => NO_LOCAL,
         Value::Symbol("apache.org:selector-filter:string") => SELECTOR,
         Value::Symbol(name) => {
-            let found = DESCRIPTORS
-                .split_whitespace()
-                .find_map(|it| it.strip_prefix(name.strip_prefix("amqp:")?)?.strip_prefix('='));
-            found.and_then(|it| u64::from_str_radix(it, 16).ok()).unwrap_or(u64::MAX)
+            let hex_code = DESCRIPTORS.split_whitespace().find_map(|entry| {
+                entry.strip_prefix(name.strip_prefix("amqp:")?)?.strip_prefix('=')
+            });
+            hex_code.and_then(|hex| u64::from_str_radix(hex, 16).ok()).unwrap_or(u64::MAX)
         }
         number => number.number().unwrap_or(u64::MAX),
     })
 }
 
 /// Skips a value without parsing it. Returns its type code, which is 0 for a described value, and its content.
-pub(super) fn skip<'a>(reader: &mut Reader<'a>) -> Result<(u8, &'a [u8]), Malformed> {
+pub(super) fn skip_value<'a>(reader: &mut Reader<'a>) -> Result<(u8, &'a [u8]), Malformed> {
     let mut is_described = false;
     while reader.0.first() == Some(&0) {
-        is_described = descriptor(reader).map(|_| true)?;
+        read_descriptor(reader)?;
+        is_described = true;
     }
     let code = reader.u8()?;
-    Ok((if is_described { 0 } else { code }, content(reader, code)?))
+    Ok((if is_described { 0 } else { code }, read_content(reader, code)?))
 }
 
 impl<'a> Value<'a> {
     /// Reads one value.
     pub fn read(reader: &mut Reader<'a>) -> Result<Value<'a>, Malformed> {
-        Value::read_within(reader, DEPTH_MAX)
+        Value::read_nested(reader, DEPTH_MAX)
     }
 
-    fn read_within(reader: &mut Reader<'a>, depth: usize) -> Result<Value<'a>, Malformed> {
+    /// Reads one value, with its descriptor if it begins with a zero byte. `depth` is the nesting that is still allowed.
+    fn read_nested(reader: &mut Reader<'a>, depth: usize) -> Result<Value<'a>, Malformed> {
         let depth = depth.checked_sub(1).ok_or(Malformed("a value is nested too deeply"))?;
         match reader.0.first() {
             Some(0) => Ok(Value::Described(
-                descriptor(reader)?,
-                Box::new(Value::read_within(reader, depth)?),
+                read_descriptor(reader)?,
+                Box::new(Value::read_nested(reader, depth)?),
             )),
-            _ => reader.u8().and_then(|code| Value::read_as(reader, code, depth)),
+            _ => reader.u8().and_then(|code| Value::read_with_code(reader, code, depth)),
         }
     }
 
-    /// Reads a value whose type `code` has been read already. `depth` is the nesting that is still allowed.
-    fn read_as(reader: &mut Reader<'a>, code: u8, depth: usize) -> Result<Value<'a>, Malformed> {
-        let bytes = content(reader, code)?;
+    /// Reads an AMQP 1.0 value whose type `code` has been read already. `depth` is the nesting that is still allowed.
+    fn read_with_code(
+        reader: &mut Reader<'a>,
+        code: u8,
+        depth: usize,
+    ) -> Result<Value<'a>, Malformed> {
+        let bytes = read_content(reader, code)?;
         let unsigned = || bytes.iter().fold(0_u64, |number, byte| (number << 8) | u64::from(*byte));
+        // The two shifts extend the sign.
         let signed =
             || (unsigned() << (64 - 8 * bytes.len())).cast_signed() >> (64 - 8 * bytes.len());
         Ok(match code {
@@ -134,45 +142,47 @@ impl<'a> Value<'a> {
             0x83 => Value::Time(signed()),
             0x98 => Value::Uuid(u128::from_be_bytes(Reader(bytes).array()?)),
             0xa0 | 0xb0 => Value::Binary(bytes),
-            0xa1 | 0xb1 => Value::Text(text(bytes)?),
-            0xa3 | 0xb3 => Value::Symbol(text(bytes)?),
+            0xa1 | 0xb1 => Value::Text(decode_utf8(bytes)?),
+            0xa3 | 0xb3 => Value::Symbol(decode_utf8(bytes)?),
             0x45 => Value::List(Vec::new()),
-            0xc0 | 0xd0 => Value::List(Value::items(bytes, code, depth)?),
-            0xc1 | 0xd1 => Value::Map(Value::items(bytes, code, depth)?),
-            0xe0 | 0xf0 => Value::Array(Value::items(bytes, code, depth)?),
+            0xc0 | 0xd0 => Value::List(Value::read_items(bytes, code, depth)?),
+            0xc1 | 0xd1 => Value::Map(Value::read_items(bytes, code, depth)?),
+            0xe0 | 0xf0 => Value::Array(Value::read_items(bytes, code, depth)?),
             _ => return Err(Malformed("a value has an unknown type")),
         })
     }
 
-    /// Reads the items of a list, a map or an array from its content.
-    fn items(bytes: &'a [u8], code: u8, depth: usize) -> Result<Vec<Value<'a>>, Malformed> {
+    /// Reads the items of an AMQP 1.0 list, map or array from its content. `code` is its type code: bit 0x10 means a count of four bytes, and codes from 0xe0 on are arrays.
+    fn read_items(bytes: &'a [u8], code: u8, depth: usize) -> Result<Vec<Value<'a>>, Malformed> {
         let reader = &mut Reader(bytes);
         let depth = depth.checked_sub(1).ok_or(Malformed("a value is nested too deeply"))?;
         let count = if code & 0x10 == 0 { reader.u8()?.into() } else { reader.u32()? };
-        if usize::try_from(count).ok().is_none_or(|it| it > reader.0.len()) {
+        if usize::try_from(count).ok().is_none_or(|count| count > reader.0.len()) {
             return Err(Malformed("a list has more items than bytes"));
         }
 
         if code < 0xe0 || count == 0 {
             let items =
-                (0..count).map(|_| Value::read_within(reader, depth)).collect::<Result<_, _>>()?;
+                (0..count).map(|_| Value::read_nested(reader, depth)).collect::<Result<_, _>>()?;
             // An empty array still names a type.
-            let is_whole = code >= 0xe0 || reader.0.is_empty();
-            return is_whole
+            let is_fully_read = code >= 0xe0 || reader.0.is_empty();
+            return is_fully_read
                 .then_some(items)
                 .ok_or(Malformed("a list has bytes after its last item"));
         }
 
+        // An array names the type of its items only once.
         while reader.0.first() == Some(&0) {
-            descriptor(reader)?;
+            read_descriptor(reader)?;
         }
 
         let code = reader.u8()?;
-        (0..count).map(|_| Value::read_as(reader, code, depth)).collect()
+        (0..count).map(|_| Value::read_with_code(reader, code, depth)).collect()
     }
 
-    /// Writes the value.
+    /// Appends the value in the encoding of AMQP 1.0.
     pub fn write(&self, out: &mut Vec<u8>) {
+        // Codes from 0xa0 on have a length: of one byte, or of four if the code is 0x10 higher.
         let mut put = |code: u8, bytes: &[u8]| {
             match u8::try_from(bytes.len()) {
                 _ if code < 0xa0 => out.push(code),
@@ -185,38 +195,45 @@ impl<'a> Value<'a> {
             }
             out.extend_from_slice(bytes);
         };
-        let fixed = |width: u8| 0x50 + 0x10 * u8::try_from(width.trailing_zeros()).unwrap_or(0);
+        // The type code of an unsigned integer with this width. The signed type has the next code.
+        let unsigned_code =
+            |width: u8| 0x50 + 0x10 * u8::try_from(width.trailing_zeros()).unwrap_or(0);
         match self {
             Value::Null => put(0x40, &[]),
-            Value::Bool(it) => put(0x42 - u8::from(*it), &[]),
-            Value::Unsigned(it @ ..=0xff, width @ (4 | 8)) => {
-                put(0x51 + width / 4, &it.to_be_bytes()[7..]);
+            Value::Bool(flag) => put(if *flag { 0x41 } else { 0x42 }, &[]),
+            // A small `uint` or `ulong` has a form with one byte.
+            Value::Unsigned(integer @ ..=0xff, width @ (4 | 8)) => {
+                put(0x51 + width / 4, &integer.to_be_bytes()[7..]);
             }
-            Value::Unsigned(it, width) => {
-                put(fixed(*width), &it.to_be_bytes()[8 - usize::from(*width)..]);
+            Value::Unsigned(integer, width) => {
+                put(unsigned_code(*width), &integer.to_be_bytes()[8 - usize::from(*width)..]);
             }
-            Value::Signed(it, width) => {
-                put(fixed(*width) + 1, &it.to_be_bytes()[8 - usize::from(*width)..]);
+            Value::Signed(integer, width) => {
+                put(unsigned_code(*width) + 1, &integer.to_be_bytes()[8 - usize::from(*width)..]);
             }
-            Value::Float(it) => put(0x72, &it.to_be_bytes()),
-            Value::Double(it) => put(0x82, &it.to_be_bytes()),
-            Value::Time(it) => put(0x83, &it.to_be_bytes()),
-            Value::Uuid(it) => put(0x98, &it.to_be_bytes()),
-            Value::Binary(it) => put(0xa0, it),
-            Value::Text(it) => put(0xa1, it.as_bytes()),
-            Value::Symbol(it) => put(0xa3, it.as_bytes()),
+            Value::Float(float) => put(0x72, &float.to_be_bytes()),
+            Value::Double(double) => put(0x82, &double.to_be_bytes()),
+            Value::Time(ms) => put(0x83, &ms.to_be_bytes()),
+            Value::Uuid(uuid) => put(0x98, &uuid.to_be_bytes()),
+            Value::Binary(bytes) => put(0xa0, bytes),
+            Value::Text(text) => put(0xa1, text.as_bytes()),
+            Value::Symbol(symbol) => put(0xa3, symbol.as_bytes()),
             Value::List(items) if items.is_empty() => put(0x45, &[]),
             Value::List(items) => {
-                compound(out, 0xd0, items.len(), |out| items.iter().for_each(|it| it.write(out)));
+                put_compound(out, 0xd0, items.len(), |out| {
+                    items.iter().for_each(|item| item.write(out));
+                });
             }
             Value::Map(items) => {
-                compound(out, 0xd1, items.len(), |out| items.iter().for_each(|it| it.write(out)));
+                put_compound(out, 0xd1, items.len(), |out| {
+                    items.iter().for_each(|item| item.write(out));
+                });
             }
-            Value::Array(items) => compound(out, 0xf0, items.len(), |out| {
+            Value::Array(items) => put_compound(out, 0xf0, items.len(), |out| {
                 out.push(if matches!(items.first(), Some(Value::Text(_))) { 0xb1 } else { 0xb3 });
-                items
-                    .iter()
-                    .for_each(|it| fields::put_long(out, it.text().unwrap_or_default().as_bytes()));
+                items.iter().for_each(|item| {
+                    fields::put_long(out, item.text().unwrap_or_default().as_bytes());
+                });
             }),
             Value::Described(code, value) => {
                 out.push(0);
@@ -229,7 +246,7 @@ impl<'a> Value<'a> {
     /// A described list. Nulls at its end are left out.
     pub(super) fn composite(code: u64, fields: impl Into<Vec<Value<'a>>>) -> Value<'a> {
         let mut fields = fields.into();
-        while fields.pop_if(|it| *it == Value::Null).is_some() {}
+        while fields.pop_if(|field| *field == Value::Null).is_some() {}
         Value::Described(code, Box::new(Value::List(fields)))
     }
 
@@ -242,18 +259,18 @@ impl<'a> Value<'a> {
     }
 
     /// The number of its descriptor.
-    pub(super) fn code(&self) -> Option<u64> {
+    pub(super) fn descriptor_code(&self) -> Option<u64> {
         if let Value::Described(code, _) = self { Some(*code) } else { None }
     }
 
     /// The value without its descriptor.
-    pub(super) fn inner(&self) -> &Value<'a> {
+    pub(super) fn without_descriptor(&self) -> &Value<'a> {
         if let Value::Described(_, value) = self { value } else { self }
     }
 
     /// The field of a list at this index. It is null if the list ends earlier.
-    pub(super) fn at(&self, index: usize) -> &Value<'a> {
-        if let Value::List(items) = self.inner() {
+    pub(super) fn field(&self, index: usize) -> &Value<'a> {
+        if let Value::List(items) = self.without_descriptor() {
             items.get(index).unwrap_or(&NULL)
         } else {
             &NULL
@@ -262,18 +279,19 @@ impl<'a> Value<'a> {
 
     /// The entries of a map.
     pub(super) fn entries(&self) -> impl Iterator<Item = &[Value<'a>; 2]> {
-        if let Value::Map(items) = self.inner() { items.as_chunks().0 } else { &[] }.iter()
+        if let Value::Map(items) = self.without_descriptor() { items.as_chunks().0 } else { &[] }
+            .iter()
     }
 
     /// The value of a key in a map.
     pub(super) fn get(&self, key: &str) -> &Value<'a> {
-        self.entries().find(|it| it[0].text() == Some(key)).map_or(&NULL, |it| &it[1])
+        self.entries().find(|[name, _]| name.text() == Some(key)).map_or(&NULL, |[_, value]| value)
     }
 
     /// Whether an array has a symbol. One symbol may stand for an array.
-    pub(super) fn has(&self, name: &str) -> bool {
+    pub(super) fn contains_symbol(&self, name: &str) -> bool {
         if let Value::Array(items) = self {
-            items.iter().any(|it| it.has(name))
+            items.iter().any(|item| item.contains_symbol(name))
         } else {
             self.text() == Some(name)
         }
@@ -291,7 +309,7 @@ impl<'a> Value<'a> {
         if let Value::Binary(bytes) = self { Some(bytes) } else { None }
     }
 
-    /// A whole number of any width, if it fits.
+    /// Returns an integer of any width, or a timestamp, if it fits in `T`.
     pub(super) fn number<T: TryFrom<u64> + TryFrom<i64>>(&self) -> Option<T> {
         match *self {
             Value::Unsigned(number, _) => number.try_into().ok(),
@@ -301,14 +319,19 @@ impl<'a> Value<'a> {
     }
 }
 
-/// Writes a list, a map or an array of so many items.
-pub(super) fn compound(out: &mut Vec<u8>, code: u8, count: usize, fill: impl FnOnce(&mut Vec<u8>)) {
-    let long = |number: usize| u32::try_from(number).unwrap_or(u32::MAX).to_be_bytes();
+/// Writes an AMQP 1.0 list, map or array with the type `code` and `count` items, which `fill` appends. Its size is filled in afterwards.
+pub(super) fn put_compound(
+    out: &mut Vec<u8>,
+    code: u8,
+    count: usize,
+    fill: impl FnOnce(&mut Vec<u8>),
+) {
+    let to_u32_bytes = |number: usize| u32::try_from(number).unwrap_or(u32::MAX).to_be_bytes();
     out.extend([code, 0, 0, 0, 0]);
     let start = out.len();
-    out.extend(long(count));
+    out.extend(to_u32_bytes(count));
     fill(out);
-    let size = long(out.len() - start);
+    let size = to_u32_bytes(out.len() - start);
     out[start - 4..start].copy_from_slice(&size);
 }
 

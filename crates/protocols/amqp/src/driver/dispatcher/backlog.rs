@@ -12,41 +12,48 @@ use crate::message::DispatchInfo;
 /// The counts of the records that were never delivered: those from the end of each priority's progress up to `end`.
 #[derive(Default)]
 pub(super) struct Backlog {
+    #[deprecated = "RN:pub:5720768:end:counted_end"]
     pub end: Offset,
     /// The records and the bytes of each priority. Empty if they have to be counted anew.
+    #[deprecated = "RN:pub:8722431:sums:count_and_bytes_by_level"]
     pub sums: Vec<(i64, i64)>,
     /// Only for a queue with a limit on bytes.
-    returned: Option<ReturnedRecords>,
+    requeued: Option<RequeuedRecords>,
 }
 
 /// The sizes of the ready records below the end of their priority's progress. They were requeued, or a selector has skipped them.
 #[derive(Default)]
-struct ReturnedRecords {
+struct RequeuedRecords {
     sizes: BTreeMap<Offset, i64>,
     bytes: i64,
     /// The sizes of the ready records among these offsets have yet to be read.
-    unread: Vec<Range<Offset>>,
+    unmeasured_ranges: Vec<Range<Offset>>,
 }
 
 impl Backlog {
-    /// An empty backlog that counts from the lowest of `ends`, which has the end of each priority's progress.
-    pub(super) fn begin(ends: &[Offset], rules: &QueueArguments) -> Backlog {
+    /// Creates an empty count of a queue's waiting records. `progress_ends` has, for each priority level, the offset from which its records were never delivered. Counting starts at the lowest of them.
+    pub(super) fn new(progress_ends: &[Offset], queue_arguments: &QueueArguments) -> Backlog {
         let mut backlog = Backlog {
-            end: ends.iter().copied().min().unwrap_or_default(),
-            sums: vec![(0, 0); ends.len()],
-            returned: rules.bytes_max.map(|_| ReturnedRecords::default()),
+            end: progress_ends.iter().copied().min().unwrap_or_default(),
+            sums: vec![(0, 0); progress_ends.len()],
+            requeued: queue_arguments.bytes_max.map(|_| RequeuedRecords::default()),
         };
-        backlog.note_returned(Offset::ZERO..Offset::MAX);
+        backlog.mark_requeued(Offset::ZERO..Offset::MAX);
         backlog
     }
 
-    /// Counts the records of a window, and moves `end` past it. `ends` has the end of each priority's progress.
-    pub(super) fn extend(&mut self, window: &Window, ends: &[Offset], rules: &QueueArguments) {
+    /// Adds the never-delivered records of a read from the log to the counts, and moves `counted_end` past that read. `progress_ends` has, for each priority level, the offset from which its records were never delivered.
+    pub(super) fn count_window(
+        &mut self,
+        window: &Window,
+        progress_ends: &[Offset],
+        queue_arguments: &QueueArguments,
+    ) {
         for entry in &window.entries {
-            let info = DispatchInfo::of(&entry.record());
-            let level = usize::from(rules.level_of(info.priority));
-            if entry.offset >= ends[level] {
-                let (count, bytes) = &mut self.sums[level];
+            let info = DispatchInfo::from_record(&entry.record());
+            let priority_level = usize::from(queue_arguments.level_of(info.priority));
+            if entry.offset >= progress_ends[priority_level] {
+                let (count, bytes) = &mut self.sums[priority_level];
                 *count += 1;
                 *bytes += info.bytes;
             }
@@ -54,51 +61,51 @@ impl Backlog {
         self.end = window.offsets.end;
     }
 
-    /// Subtracts a record that the progress of its priority has just passed.
-    pub(super) fn remove(&mut self, level: usize, info: DispatchInfo) {
-        if let Some((count, bytes)) = self.sums.get_mut(level) {
+    /// Subtracts a record that no longer counts as never delivered.
+    pub(super) fn remove_undelivered(&mut self, priority_level: usize, info: DispatchInfo) {
+        if let Some((count, bytes)) = self.sums.get_mut(priority_level) {
             *count -= 1;
             *bytes -= info.bytes;
         }
     }
 
-    /// Notes that some records in this range may be ready again, so that their sizes are read later.
-    pub(super) fn note_returned(&mut self, offsets: Range<Offset>) {
-        if let Some(returned) = &mut self.returned {
-            returned.unread.push(offsets);
+    /// Records that some records in this range may be ready again, so that their sizes are read later.
+    pub(super) fn mark_requeued(&mut self, offsets: Range<Offset>) {
+        if let Some(returned) = &mut self.requeued {
+            returned.unmeasured_ranges.push(offsets);
         }
     }
 
-    /// Counts the bytes of a ready record that lies below the end of its priority's progress.
-    pub(super) fn add_returned(&mut self, offset: Offset, info: DispatchInfo) {
-        if let Some(ReturnedRecords { sizes, bytes, .. }) = &mut self.returned {
+    /// Counts the bytes of a ready record that was requeued, or that a selector has skipped.
+    pub(super) fn add_requeued(&mut self, offset: Offset, info: DispatchInfo) {
+        if let Some(RequeuedRecords { sizes, bytes, .. }) = &mut self.requeued {
             *bytes += info.bytes - sizes.insert(offset, info.bytes).unwrap_or(0);
         }
     }
 
-    /// Subtracts the bytes of the returned records in this range, which are no longer ready.
-    pub(super) fn remove_returned(&mut self, offsets: Range<Offset>) {
-        if let Some(ReturnedRecords { sizes, bytes, .. }) = &mut self.returned
+    /// Subtracts the bytes of the requeued records in this range, which are no longer ready.
+    pub(super) fn remove_requeued(&mut self, offsets: Range<Offset>) {
+        if let Some(RequeuedRecords { sizes, bytes, .. }) = &mut self.requeued
             && !offsets.is_empty()
         {
             *bytes -= sizes.extract_if(offsets, |_, _| true).map(|(_, size)| size).sum::<i64>();
         }
     }
 
-    pub(super) fn count(&self, level: usize) -> i64 {
-        self.sums.get(level).map_or(0, |(count, _)| *count)
+    pub(super) fn undelivered_count(&self, priority_level: usize) -> i64 {
+        self.sums.get(priority_level).map_or(0, |(count, _)| *count)
     }
 
     /// Returns the number of records that were never delivered, and the bytes of all ready records.
-    pub(super) fn total(&self) -> (i64, i64) {
-        let returned = self.returned.as_ref().map_or(0, |it| it.bytes);
-        self.sums.iter().fold((0, returned), |(total_count, total_bytes), (count, bytes)| {
+    pub(super) fn count_and_bytes(&self) -> (i64, i64) {
+        let requeued_bytes = self.requeued.as_ref().map_or(0, |returned| returned.bytes);
+        self.sums.iter().fold((0, requeued_bytes), |(total_count, total_bytes), (count, bytes)| {
             (total_count + count, total_bytes + bytes)
         })
     }
 
-    /// The next offsets whose ready records have no size yet.
-    pub(super) fn take_unread(&mut self) -> Option<Range<Offset>> {
-        self.returned.as_mut()?.unread.pop()
+    /// Removes and returns the next range of offsets whose requeued records have no known size yet.
+    pub(super) fn pop_unmeasured_range(&mut self) -> Option<Range<Offset>> {
+        self.requeued.as_mut()?.unmeasured_ranges.pop()
     }
 }

@@ -11,93 +11,123 @@ use crate::driver::slots::BacklogCounts;
 use crate::message::DispatchInfo;
 
 /// The most reads of the log in one pass. After them, the dispatcher yields to requests and other tasks.
-pub(super) const READS_MAX: usize = 32;
+pub(super) const READS_PER_PASS_MAX: usize = 32;
 
 impl Dispatcher {
-    fn ends(&self) -> Vec<Offset> {
-        self.levels.iter().map(|it| it.progress.with(|it| it.end())).collect()
+    /// Returns, for each priority level, the offset from which its records were never delivered.
+    fn progress_ends(&self) -> Vec<Offset> {
+        self.priority_levels
+            .iter()
+            .map(|priority_level| priority_level.progress.with(|progress| progress.end()))
+            .collect()
     }
 
-    /// Counts the backlog up to the offset `end`, if the dispatcher keeps one. Returns false if it has stopped early, and has to be called
-    /// again.
+    /// Reads the log up to the offset `end` to count the waiting messages and their bytes, if this queue needs such a count (`backlog`). Returns false if it has reached its limit of reads, and has to be called again.
     pub(super) async fn count_backlog(&mut self, end: Offset) -> Result<bool> {
-        let ends = if self.backlog.is_some() { self.ends() } else { Vec::new() };
+        let progress_ends = if self.backlog.is_some() { self.progress_ends() } else { Vec::new() };
         let Some(backlog) = &mut self.backlog else { return Ok(true) };
-        let rules = &self.queue.rules;
+        let queue_arguments = &self.queue.rules;
+        // The counts were reset, so counting starts anew.
         if backlog.sums.is_empty() {
-            *backlog = Backlog::begin(&ends, rules);
+            *backlog = Backlog::new(&progress_ends, queue_arguments);
         }
 
-        let mut reads = 0..READS_MAX;
+        let mut reads_left = 0..READS_PER_PASS_MAX;
         while backlog.end < end {
-            let window =
-                super::read(&self.routing, &self.partition, backlog.end, &mut self.stall).await?;
-            backlog.extend(&window, &ends, rules);
-            if reads.next().is_none() {
+            let window = super::read_committed(
+                &self.queue_manager,
+                &self.partition,
+                backlog.end,
+                &mut self.read_stall,
+            )
+            .await?;
+            backlog.count_window(&window, &progress_ends, queue_arguments);
+            if reads_left.next().is_none() {
                 return Ok(false);
             }
         }
 
-        while let Some(offsets) = self.backlog.as_mut().and_then(Backlog::take_unread) {
-            self.count_returned_bytes(offsets).await?;
-            if reads.next().is_none() {
+        while let Some(offsets) = self.backlog.as_mut().and_then(Backlog::pop_unmeasured_range) {
+            self.count_requeued_bytes(offsets).await?;
+            if reads_left.next().is_none() {
                 return Ok(false);
             }
         }
         Ok(true)
     }
 
-    /// Adds the sizes of returned records to the backlog, with one read from the first ready record in `offsets`. The part of the range
-    /// beyond that read is noted for a later call.
-    async fn count_returned_bytes(&mut self, offsets: Range<Offset>) -> Result<()> {
-        let heads = self.levels.iter().filter_map(|level| {
-            level.progress.with(|it| Some(it.head(offsets.start).0).filter(|at| *at < it.end()))
+    /// Adds the sizes of requeued records to the queue's count of waiting bytes, with one read from the first ready record in `offsets`. The part of the range beyond that read is left for a later call.
+    async fn count_requeued_bytes(&mut self, offsets: Range<Offset>) -> Result<()> {
+        let first_ready_by_level = self.priority_levels.iter().filter_map(|priority_level| {
+            priority_level.progress.with(|progress| {
+                Some(progress.head(offsets.start).0)
+                    .filter(|ready_offset| *ready_offset < progress.end())
+            })
         });
-        let first = heads.min().filter(|it| *it < offsets.end);
-        let Some((first, backlog)) = first.zip(self.backlog.as_mut()) else { return Ok(()) };
-        let window = super::read(&self.routing, &self.partition, first, &mut self.stall).await;
-        let window = window.inspect_err(|_| backlog.note_returned(offsets.clone()))?;
+        let first_ready = first_ready_by_level.min().filter(|offset| *offset < offsets.end);
+        let Some((first_ready, backlog)) = first_ready.zip(self.backlog.as_mut()) else {
+            return Ok(());
+        };
+        let window = super::read_committed(
+            &self.queue_manager,
+            &self.partition,
+            first_ready,
+            &mut self.read_stall,
+        )
+        .await;
+        // After a failed read, the range has to be measured again.
+        let window = window.inspect_err(|_| backlog.mark_requeued(offsets.clone()))?;
 
-        for entry in window.entries.iter().take_while(|it| it.offset < offsets.end) {
-            let at = entry.offset;
-            let info = DispatchInfo::of(&entry.record());
-            let level = &self.levels[usize::from(self.queue.rules.level_of(info.priority))];
-            if level.progress.with(|it| at < it.end() && it.head(at).0 == at) {
-                backlog.add_returned(at, info);
+        for entry in window.entries.iter().take_while(|entry| entry.offset < offsets.end) {
+            let ready_offset = entry.offset;
+            let info = DispatchInfo::from_record(&entry.record());
+            let priority_level =
+                &self.priority_levels[usize::from(self.queue.rules.level_of(info.priority))];
+            if priority_level.progress.with(|progress| {
+                ready_offset < progress.end() && progress.head(ready_offset).0 == ready_offset
+            }) {
+                backlog.add_requeued(ready_offset, info);
             }
         }
 
-        backlog.note_returned(window.offsets.end..offsets.end);
+        backlog.mark_requeued(window.offsets.end..offsets.end);
         Ok(())
     }
 
-    /// Starts a backlog if a count may be requested, and the log has offsets without a visible message, which delays and transactions
-    /// leave. Returns whether it has started one.
-    pub(super) fn begin_backlog_for_gaps(&mut self, end: Offset) -> bool {
+    /// Starts to count the waiting messages by reading the log, if offsets no longer tell their number. Delayed messages and transaction markers leave such gaps. Returns whether it has started a count.
+    ///
+    /// It does so only if a request may need the count, and checks each log end `end` only once.
+    pub(super) fn start_backlog_if_log_has_gaps(&mut self, end: Offset) -> bool {
+        let may_need_count = !self.postponed_requests.is_empty() || self.consumers.is_empty();
         if self.backlog.is_some()
-            || (self.postponed.is_empty() && !self.members.is_empty())
-            || self.levels[0].progress.with(|it| it.end()) >= end
-            || std::mem::replace(&mut self.plain_until, end) == end
+            || !may_need_count
+            || self.priority_levels[0].progress.with(|progress| progress.end()) >= end
+            || self.gap_check_end == end
         {
             return false;
         }
+        self.gap_check_end = end;
 
         let has_gaps = self.partition.delays_delivery()
-            || self.partition.log().is_ok_and(|it| it.has_ended_transactions());
+            || self.partition.log().is_ok_and(|log| log.has_ended_transactions());
         self.backlog = has_gaps.then(Backlog::default);
         has_gaps
     }
 
     /// Returns the counts that the next dispatcher can reuse.
-    pub(super) fn tally(&self) -> Option<Box<BacklogCounts>> {
+    pub(super) fn backlog_counts(&self) -> Option<Box<BacklogCounts>> {
         let Backlog { end, sums, .. } = self.backlog.as_ref()?;
-        Some(Box::new(BacklogCounts { ends: self.ends(), sums: sums.clone(), end: *end }))
+        Some(Box::new(BacklogCounts { ends: self.progress_ends(), sums: sums.clone(), end: *end }))
     }
 
-    /// Reuses the backlog counts of the previous dispatcher, if the progress and the log start have not invalidated them.
-    pub(super) fn resume(&mut self, BacklogCounts { ends, sums, end }: BacklogCounts) {
-        let is_still_in_log = ends.iter().all(|it| *it >= self.partition.log_start());
-        if is_still_in_log && ends == self.ends() && !self.queue.rules.is_limited() {
+    /// Reuses the counts of waiting messages from the previous dispatcher, to save reading the log again. They are dropped if the progress has moved, if retention has deleted counted records, or if the queue has a length limit.
+    pub(super) fn restore_backlog_counts(
+        &mut self,
+        BacklogCounts { ends, sums, end }: BacklogCounts,
+    ) {
+        let is_still_in_log =
+            ends.iter().all(|progress_end| *progress_end >= self.partition.log_start());
+        if is_still_in_log && ends == self.progress_ends() && !self.queue.rules.is_limited() {
             let backlog = self.backlog.insert(Backlog::default());
             backlog.end = end;
             backlog.sums = sums;

@@ -1,4 +1,4 @@
-//! Decides what happens to the records at the head of a queue: which member gets each, and which are dropped or dead-lettered.
+//! Decides what happens to the records at the head of a queue: which consumer gets each, and which are dropped or dead-lettered.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,58 +12,57 @@ use gateway::Result;
 use records::Offset;
 
 use super::backlog::Backlog;
-use super::counting::READS_MAX;
-use super::members::Members;
+use super::consumers::{ConsumerSet, Urgency};
+use super::counting::READS_PER_PASS_MAX;
 use super::{Dispatcher, PriorityLevel, WaitingHead};
-use crate::driver::dead_letters::{Cause, DeadLetter};
+use crate::driver::dead_letters::{DeadLetter, DeadLetterCause};
 use crate::driver::rpc::DispatchedRecord;
 use crate::message::DispatchInfo;
 
 /// How long a new dispatcher of a quorum queue looks for high priorities before it delivers. A long backlog must not stop its consumers.
-const CLASSES_WAIT: Duration = Duration::from_secs(2);
-/// A read window above this size is retained only while members are consuming from it.
-const KEPT_BYTES_MAX: usize = 128 << 10;
+const PRIORITY_SCAN_TIMEOUT: Duration = Duration::from_secs(2);
+/// A read window above this size is retained only while consumers are reading from it.
+const IDLE_WINDOW_BYTES_MAX: usize = 128 << 10;
 /// How long a record with a TTL of zero waits for a consumer that is held up only by deliveries in transit, and how often that is checked.
-const PASSING_MS: i64 = 2_000;
-const PASSING_CHECK_MS: i64 = 100;
+const ZERO_TTL_WAIT_MS: i64 = 2_000;
+const ZERO_TTL_CHECK_INTERVAL_MS: i64 = 100;
 
 /// One dispatch pass over one priority, while its progress is locked.
-struct LevelPass<'a> {
-    rules: &'a QueueArguments,
+struct PriorityDispatch<'a> {
+    arguments: &'a QueueArguments,
     earlier_ttls: &'a [broker::topology::EarlierTtl],
-    routing: &'a crate::driver::routing::Routing,
+    queue_manager: &'a crate::driver::queue_manager::QueueManager,
     partition: &'a broker::Partition,
-    level: usize,
-    queue: &'a DirectQueue,
-    window: &'a Window,
-    head: &'a mut Option<WaitingHead>,
-    members: &'a mut Members,
+    priority_level: usize,
+    progress_store: &'a DirectQueue,
+    read_window: &'a Window,
+    waiting_head: &'a mut Option<WaitingHead>,
+    consumers: &'a mut ConsumerSet,
     backlog: &'a mut Option<Backlog>,
     dead_letter_holder: &'a Holder,
     dead_letters: &'a mut VecDeque<DeadLetter>,
-    /// The records of the other priorities that were put back.
-    others_ready: i64,
-    end: Offset,
+    /// How many records of the other priorities were requeued.
+    requeued_in_other_levels: i64,
+    end_offset: Offset,
     /// Records from this offset on have just arrived.
-    fresh_from: Offset,
+    new_arrivals_start: Offset,
     /// Records from this offset on still count as just arrived in the next pass.
-    stays_fresh: &'a mut Offset,
-    inherited_end: Offset,
+    next_new_arrivals_start: &'a mut Offset,
+    epoch_start_offset: Offset,
     now_ms: i64,
 }
 
 /// What the read window has at a ready offset.
-enum Lookup<'a> {
+enum WindowLookup<'a> {
     Record(&'a Entry, DispatchInfo),
     /// The offset has no record of this priority. The progress has been moved past it.
     Gap,
-    Unread,
+    NotInWindow,
 }
 
-/// Returns the bytes of a record for delivery. They are copied out of a large window: the memory budget counts only the record, so it must
-/// not keep a whole batch alive.
-pub(super) fn record_of(window: &Window, entry: &Entry) -> Bytes {
-    if window.bytes > KEPT_BYTES_MAX.max(2 * entry.bytes.len()) {
+/// Returns the bytes of a record for delivery. They are copied if the read `window` is large: the memory budget counts only the record, so the record must not keep a whole batch alive.
+pub(super) fn delivery_bytes(window: &Window, entry: &Entry) -> Bytes {
+    if window.bytes > IDLE_WINDOW_BYTES_MAX.max(2 * entry.bytes.len()) {
         Bytes::copy_from_slice(&entry.bytes)
     } else {
         entry.bytes.clone()
@@ -71,22 +70,28 @@ pub(super) fn record_of(window: &Window, entry: &Entry) -> Bytes {
 }
 
 impl Dispatcher {
-    /// How many messages wait for a consumer.
-    pub(super) fn ready(&self) -> i64 {
+    /// Returns how many messages of this partition wait for a consumer: those that were requeued, and those that were never delivered.
+    pub(super) fn ready_count(&self) -> i64 {
         if self.queue.rules.is_stream() {
             let offsets = self.stream_offsets();
-            return (offsets.end - offsets.start - self.stream_gaps).max(0);
+            return (offsets.end - offsets.start - self.stream_gap_count).max(0);
         }
 
-        let put_back: i64 =
-            self.levels.iter().map(|it| it.progress.with(|it| it.open_counts().0)).sum();
-        let undelivered =
-            || (self.partition.last_stable() - self.levels[0].progress.with(|it| it.end())).max(0);
-        let uncounted = |end| {
-            if self.stall.is_some() { self.partition.last_stable().max(end) - end } else { 0 }
+        let requeued: i64 = self.priority_levels.iter().map(PriorityLevel::requeued_count).sum();
+        let undelivered_by_offsets = || {
+            (self.partition.last_stable()
+                - self.priority_levels[0].progress.with(|progress| progress.end()))
+            .max(0)
         };
-        put_back
-            + self.backlog.as_ref().map_or_else(undelivered, |it| it.total().0 + uncounted(it.end))
+        // While a read is stalled, each offset that could not be counted stands for one message.
+        let uncounted = |end| {
+            if self.read_stall.is_some() { self.partition.last_stable().max(end) - end } else { 0 }
+        };
+        requeued
+            + self.backlog.as_ref().map_or_else(undelivered_by_offsets, |backlog| {
+                let (count, _) = backlog.count_and_bytes();
+                count + uncounted(backlog.end)
+            })
     }
 
     /// Dispatches all records that can go now. Returns false if the pass is incomplete, and has to be repeated.
@@ -96,279 +101,332 @@ impl Dispatcher {
             return self.dispatch_stream().await.map(|()| true);
         }
 
-        let is_complete = match self.dispatch_levels().await {
-            Err(_) if self.stall.is_some() => false,
+        let is_complete = match self.dispatch_priority_levels().await {
+            // A read that cannot be served yet only postpones the rest of the pass.
+            Err(_) if self.read_stall.is_some() => false,
             outcome => outcome?,
         };
-        self.limit_windows(is_complete);
+        self.release_unneeded_read_windows(is_complete);
         Ok(is_complete)
     }
 
-    /// Keeps a large read window only while it is in use and the node's read-ahead budget has room for it.
-    fn limit_windows(&mut self, is_complete: bool) {
-        let leases = &self.routing.remote.drivers.leases;
-        for PriorityLevel { window, head, permit, .. } in &mut self.levels {
-            let is_used = !self.members.is_empty() && window.entries.len() > 1 && head.is_some();
-            let is_wanted = is_used || !is_complete || window.bytes <= KEPT_BYTES_MAX;
-            permit.take_if(|it| !is_wanted || it.num_permits() != window.bytes);
-            if window.bytes > FREE_BYTES && permit.is_none() {
-                *permit = is_wanted.then(|| leases.keep_read(window.bytes)).flatten();
-                if permit.is_none() {
+    /// Frees the large cached reads after a dispatch pass. One stays only if consumers or an incomplete pass still need it, and the node's read-ahead budget covers it.
+    fn release_unneeded_read_windows(&mut self, is_pass_complete: bool) {
+        let read_cache = &self.queue_manager.internal_client.drivers.leases;
+        for PriorityLevel { read_window: window, waiting_head: head, cache_permit, .. } in
+            &mut self.priority_levels
+        {
+            let is_used = !self.consumers.is_empty() && window.entries.len() > 1 && head.is_some();
+            let should_keep = is_used || !is_pass_complete || window.bytes <= IDLE_WINDOW_BYTES_MAX;
+            cache_permit.take_if(|permit| !should_keep || permit.num_permits() != window.bytes);
+            if window.bytes > FREE_BYTES && cache_permit.is_none() {
+                *cache_permit = should_keep.then(|| read_cache.keep_read(window.bytes)).flatten();
+                if cache_permit.is_none() {
                     *window = Window::default();
                 }
             }
         }
     }
 
-    /// Dispatches each priority, the highest first. Returns false if the pass is incomplete.
-    async fn dispatch_levels(&mut self) -> Result<bool> {
-        let mut reads = 0..READS_MAX;
-        let start = self.partition.log_start();
+    /// Dispatches the records of each priority level, the highest first, and reads the log as needed. Returns false if the pass is incomplete because it has reached its limit of reads, or has more to count.
+    async fn dispatch_priority_levels(&mut self) -> Result<bool> {
+        let mut reads_left = 0..READS_PER_PASS_MAX;
+        let log_start = self.partition.log_start();
         let end = self.partition.last_stable();
 
         // Retention or an operator has deleted records. The engine may have passed them already.
-        let has_lost_records = start > self.seen_start && start > self.start();
-        self.seen_start = start;
+        let has_lost_records =
+            log_start > self.last_log_start && log_start > self.first_unfinished_offset();
+        self.last_log_start = log_start;
         if has_lost_records
-            || self.levels.iter().any(|it| it.progress.with(|it| it.head(Offset::ZERO).0 < start))
+            || self.priority_levels.iter().any(|priority_level| {
+                priority_level.progress.with(|progress| progress.head(Offset::ZERO).0 < log_start)
+            })
         {
-            DirectQueue::pass_deleted(self.levels.iter().map(|it| &it.progress));
+            DirectQueue::pass_deleted(
+                self.priority_levels.iter().map(|priority_level| &priority_level.progress),
+            );
             self.reset_backlog();
         }
 
         let is_counted = self.count_backlog(end).await?;
+        // Priorities and length limits cannot be applied before all waiting records are counted.
         let needs_count = || {
-            let rules = &self.queue.rules;
-            let is_early = self.routing.now() < self.began_at + CLASSES_WAIT;
-            rules.priority_max > 0 || rules.is_limited() || (rules.has_priority_classes && is_early)
+            let queue_arguments = &self.queue.rules;
+            let is_early = self.queue_manager.now() < self.started_at + PRIORITY_SCAN_TIMEOUT;
+            queue_arguments.priority_max > 0
+                || queue_arguments.is_limited()
+                || (queue_arguments.has_priority_classes && is_early)
         };
         if !is_counted && needs_count() {
             return Ok(false);
         }
 
-        let end = self.backlog.as_ref().map_or(end, |it| it.end);
-        let mut stays_fresh = end;
+        let end = self.backlog.as_ref().map_or(end, |backlog| backlog.end);
+        let mut next_new_arrivals_start = end;
         let is_limited = self.queue.rules.is_limited();
-        let put_back = |level: &PriorityLevel| {
-            if is_limited { level.progress.with(|it| it.open_counts().0) } else { 0 }
+        // Only a length limit needs the number of requeued records.
+        let requeued_count = |priority_level: &PriorityLevel| {
+            if is_limited { priority_level.requeued_count() } else { 0 }
         };
 
-        let mut others_ready: i64 = self.levels.iter().map(put_back).sum();
-        for level in (0..self.levels.len()).rev() {
-            others_ready -= put_back(&self.levels[level]);
-            while let Some(offset) = self.dispatch_level(level, end, others_ready, &mut stays_fresh)
-            {
-                if reads.next().is_none() {
+        let mut requeued_in_other_levels: i64 =
+            self.priority_levels.iter().map(requeued_count).sum();
+        for priority_level in (0..self.priority_levels.len()).rev() {
+            requeued_in_other_levels -= requeued_count(&self.priority_levels[priority_level]);
+            while let Some(offset) = self.dispatch_level(
+                priority_level,
+                end,
+                requeued_in_other_levels,
+                &mut next_new_arrivals_start,
+            ) {
+                if reads_left.next().is_none() {
                     return Ok(false);
                 }
-                self.levels[level].window =
-                    super::read(&self.routing, &self.partition, offset, &mut self.stall).await?;
+                self.priority_levels[priority_level].read_window = super::read_committed(
+                    &self.queue_manager,
+                    &self.partition,
+                    offset,
+                    &mut self.read_stall,
+                )
+                .await?;
             }
-            others_ready += put_back(&self.levels[level]);
+            requeued_in_other_levels += requeued_count(&self.priority_levels[priority_level]);
         }
 
         if is_counted {
-            self.dispatched_end = stays_fresh;
+            self.dispatched_end = next_new_arrivals_start;
         }
-        Ok(is_counted && !self.begin_backlog_for_gaps(end))
+        Ok(is_counted && !self.start_backlog_if_log_has_gaps(end))
     }
 
-    /// Dispatches one priority up to `end`. Returns an offset if the log has to be read there first.
+    /// Dispatches the records of one priority level up to the offset `end`. Returns an offset if the log has to be read there first, and `None` when the level is done.
+    ///
+    /// `requeued_in_other_levels` counts against the queue's length limit. `next_new_arrivals_start` is lowered to a record with a TTL of zero that still waits for a consumer.
     fn dispatch_level(
         &mut self,
-        level: usize,
+        priority_level: usize,
         end: Offset,
-        others_ready: i64,
-        stays_fresh: &mut Offset,
+        requeued_in_other_levels: i64,
+        next_new_arrivals_start: &mut Offset,
     ) -> Option<Offset> {
-        let PriorityLevel { progress, window, head, .. } = &mut self.levels[level];
-        let mut pass = LevelPass {
-            rules: &self.queue.rules,
+        let PriorityLevel {
+            progress: progress_store, read_window: window, waiting_head: head, ..
+        } = &mut self.priority_levels[priority_level];
+        let mut pass = PriorityDispatch {
+            arguments: &self.queue.rules,
             earlier_ttls: &self.earlier_ttls,
             partition: &self.partition,
-            level,
-            queue: progress,
-            window,
-            head,
-            members: &mut self.members,
+            priority_level,
+            progress_store,
+            read_window: window,
+            waiting_head: head,
+            consumers: &mut self.consumers,
             backlog: &mut self.backlog,
             dead_letter_holder: &self.dead_letter_holder,
-            dead_letters: &mut self.letters.waiting,
-            others_ready,
-            end,
-            fresh_from: self.dispatched_end,
-            stays_fresh,
-            inherited_end: self.inherited_end,
-            routing: &self.routing,
-            now_ms: self.routing.remote.now_ms(),
+            dead_letters: &mut self.dead_letters.waiting,
+            requeued_in_other_levels,
+            end_offset: end,
+            new_arrivals_start: self.dispatched_end,
+            next_new_arrivals_start,
+            epoch_start_offset: self.epoch_start_offset,
+            queue_manager: &self.queue_manager,
+            now_ms: self.queue_manager.internal_client.now_ms(),
         };
-        progress.with(|it| {
-            pass.at_head(it)
-                .or_else(|| pass.past_head(it))
-                .or_else(|| pass.pass_other_priorities(it))
+        progress_store.with(|progress| {
+            pass.dispatch_head(progress)
+                .or_else(|| pass.dispatch_to_cursors(progress))
+                .or_else(|| pass.skip_other_priorities(progress))
         })
     }
 }
 
-/// About what a record takes on the disk besides its body.
-const RECORD_OVERHEAD: i64 = 256;
+/// The approximate bytes that a record takes on the disk besides its body.
+const RECORD_OVERHEAD_BYTES: i64 = 256;
 
-impl<'a> LevelPass<'a> {
-    /// Delivers or discards the first ready record, until one has to wait. Returns an offset if the log has to be read there first.
-    fn at_head(&mut self, progress: &mut Progress) -> Option<Offset> {
-        let is_single = self.rules.has_single_consumer;
+impl<'a> PriorityDispatch<'a> {
+    /// Delivers the ready records of this priority in order, or discards those that are expired, over the delivery limit or over the length limit. Stops at the first record that has to wait for a consumer. Returns an offset if the log has to be read there first.
+    fn dispatch_head(&mut self, progress: &mut Progress) -> Option<Offset> {
         loop {
-            let (at, failures) = progress.head(Offset::ZERO);
-            if at >= self.end
-                || (at == progress.end()
-                    && self.backlog.as_ref().is_some_and(|it| it.count(self.level) == 0))
+            let (offset, failed_deliveries) = progress.head(Offset::ZERO);
+            // Nothing of this priority is left.
+            if offset >= self.end_offset
+                || (offset == progress.end()
+                    && self
+                        .backlog
+                        .as_ref()
+                        .is_some_and(|backlog| backlog.undelivered_count(self.priority_level) == 0))
             {
-                progress.skip(at..self.end);
-                *self.head = None;
+                progress.skip(offset..self.end_offset);
+                *self.waiting_head = None;
                 return None;
             }
 
             let is_overflowing = self.is_overflowing(progress);
-            let is_known = self.head.is_some_and(|head| {
-                head.offset == at
-                    && head.failures == failures
+            let is_head_unchanged = self.waiting_head.is_some_and(|head| {
+                head.offset == offset
+                    && head.failed_deliveries == failed_deliveries
                     && head.expires_ms.is_none_or(|ms| ms > self.now_ms)
             });
 
-            if is_known
+            // The waiting record is unchanged and still cannot go, so the log need not be read again.
+            if is_head_unchanged
                 && !is_overflowing
-                && !self.window.offsets.contains(&at)
+                && !self.read_window.offsets.contains(&offset)
                 && !self.has_free_consumer()
             {
                 return None;
             }
 
-            let (entry, info) = match self.find(progress, at) {
-                Lookup::Record(entry, info) => (entry, info),
-                Lookup::Gap => continue,
-                Lookup::Unread => return Some(at),
+            let (entry, info) = match self.look_up_record(progress, offset) {
+                WindowLookup::Record(entry, info) => (entry, info),
+                WindowLookup::Gap => continue,
+                WindowLookup::NotInWindow => return Some(offset),
             };
 
-            let expires_ms = self.expiry(entry, info);
-            let is_new = at >= progress.end();
-            let is_expired = expires_ms.is_some_and(|it| it <= self.now_ms);
-            let exceeds_delivery_limit = self.exceeds_delivery_limit(failures);
+            let expires_ms = self.expiry_ms(entry, info);
+            let is_first_delivery = offset >= progress.end();
+            let is_expired = expires_ms.is_some_and(|ms| ms <= self.now_ms);
+            let exceeds_delivery_limit = self.exceeds_delivery_limit(failed_deliveries);
 
             // A message with a TTL of zero is still delivered if a consumer is waiting for it.
-            let may_go = !exceeds_delivery_limit
-                && (!is_expired || (is_new && at >= self.fresh_from))
-                && progress.reaches(at);
-            let dispatched = self.to_dispatched(entry, failures, is_new);
-            if may_go
-                && let Some(member) =
-                    self.members.choose(entry, info.group, is_single, is_expired || is_overflowing)
+            let is_deliverable = !exceeds_delivery_limit
+                && (!is_expired || (is_first_delivery && offset >= self.new_arrivals_start))
+                && progress.reaches(offset);
+            let dispatched = self.to_dispatched(entry, failed_deliveries, is_first_delivery);
+            let urgency =
+                if is_expired || is_overflowing { Urgency::LastChance } else { Urgency::CanWait };
+            if is_deliverable
+                && let Some(consumer) =
+                    self.consumers.choose_for_record(entry, info.group, self.arguments, urgency)
             {
-                progress.hold(at, &member.holder);
-                member.send(dispatched);
-            } else if may_go
+                progress.hold(offset, &consumer.holder);
+                consumer.push_delivery(dispatched);
+            } else if is_deliverable
                 && is_expired
                 && expires_ms == Some(entry.timestamp.0)
-                && self.now_ms < entry.timestamp.plus_ms(PASSING_MS).0
-                && self.members.await_room(entry, is_single)
+                && self.now_ms < entry.timestamp.plus_ms(ZERO_TTL_WAIT_MS).0
+                && self.consumers.will_have_capacity_for(entry, self.arguments)
             {
-                *self.stays_fresh = at.min(*self.stays_fresh);
-                let expires_ms = Some(self.now_ms + PASSING_CHECK_MS);
-                *self.head = Some(WaitingHead { offset: at, failures, expires_ms });
+                // The TTL is zero, and a consumer is held up only by deliveries in transit, so the record waits briefly.
+                *self.next_new_arrivals_start = offset.min(*self.next_new_arrivals_start);
+                let expires_ms = Some(self.now_ms + ZERO_TTL_CHECK_INTERVAL_MS);
+                *self.waiting_head = Some(WaitingHead { offset, failed_deliveries, expires_ms });
                 return None;
             } else {
                 let cause = if exceeds_delivery_limit {
-                    Cause::DeliveryLimit
+                    DeadLetterCause::DeliveryLimit
                 } else if is_expired {
-                    Cause::Expired
+                    DeadLetterCause::Expired
                 } else if is_overflowing {
-                    Cause::Full
+                    DeadLetterCause::Full
                 } else {
-                    *self.head = Some(WaitingHead { offset: at, failures, expires_ms });
+                    *self.waiting_head =
+                        Some(WaitingHead { offset, failed_deliveries, expires_ms });
                     return None;
                 };
-                if !self.discard(progress, at, failures, cause) {
-                    *self.head = None;
+                if !self.discard(progress, offset, failed_deliveries, cause) {
+                    *self.waiting_head = None;
                     return None;
                 }
             }
 
             match &mut self.backlog {
-                Some(backlog) if is_new => backlog.remove(self.level, info),
-                Some(backlog) => backlog.remove_returned(at..at.next()),
+                Some(backlog) if is_first_delivery => {
+                    backlog.remove_undelivered(self.priority_level, info);
+                }
+                Some(backlog) => backlog.remove_requeued(offset..offset.next()),
                 None => {}
             }
         }
     }
 
-    /// Serves the members that read past the head: those with a filter, and browsers.
+    /// Serves the consumers that read past the first ready record, each from its own cursor: those with a JMS selector, and queue browsers, which only get copies.
     /// Returns an offset if the log has to be read there first.
-    fn past_head(&mut self, progress: &mut Progress) -> Option<Offset> {
-        if !self.members.has_cursors {
+    fn dispatch_to_cursors(&mut self, progress: &mut Progress) -> Option<Offset> {
+        if !self.consumers.has_cursors {
             return None;
         }
 
-        let level = self.level;
-        let has_single_consumer = self.rules.has_single_consumer;
-        let ids: Vec<u64> = self
-            .members
-            .served(has_single_consumer)
-            .filter(|(_, member)| !member.cursors.is_empty())
-            .map(|(_, member)| member.id)
+        let priority_level = self.priority_level;
+        let consumer_ids: Vec<u64> = self
+            .consumers
+            .eligible_in_turn(self.arguments)
+            .filter(|(_, consumer)| !consumer.cursors.is_empty())
+            .map(|(_, consumer)| consumer.id)
             .collect();
 
-        for id in ids {
-            while let Some(member) = self.members.find_receiver(id).filter(|it| it.sent < it.limit)
+        for consumer_id in consumer_ids {
+            while let Some(consumer) = self
+                .consumers
+                .get_for_delivery(consumer_id)
+                .filter(|consumer| consumer.sent < consumer.limit)
             {
-                let is_browser = member.options.is_browser;
-                let (at, failures) = progress.head(member.cursors[level]);
-                if at >= self.end || !member.has_room() || !(is_browser || progress.reaches(at)) {
-                    break;
-                }
-
-                let found = match self.find(progress, at) {
-                    Lookup::Record(entry, info) => Some((entry, info)),
-                    Lookup::Gap => None,
-                    Lookup::Unread => return Some(at),
-                };
-
-                if found.is_some() && !is_browser && self.exceeds_delivery_limit(failures) {
-                    if !self.discard(progress, at, failures, Cause::DeliveryLimit) {
-                        break;
-                    }
-                    if let Some(backlog) = &mut self.backlog {
-                        backlog.remove_returned(at..at.next());
-                    }
-                    continue;
-                }
-
-                let is_unexpired = found.is_some_and(|(entry, info)| {
-                    self.expiry(entry, info).is_none_or(|it| it > self.now_ms)
-                });
-                let owner = found.and_then(|(entry, info)| self.members.owner(entry, info.group));
-                let dispatched = found
-                    .map(|(entry, _)| self.to_dispatched(entry, failures, at >= progress.end()));
-                let member = self.members.find_receiver(id)?;
-                let is_wanted = is_unexpired && found.is_some_and(|(entry, _)| member.wants(entry));
-                let is_for_other = !is_browser && owner.is_some_and(|it| it != id);
-                if is_wanted
-                    && (is_for_other || found.is_some_and(|(entry, _)| !member.makes_room(entry)))
+                let is_browser = consumer.options.is_browser;
+                let (offset, failed_deliveries) = progress.head(consumer.cursors[priority_level]);
+                if offset >= self.end_offset
+                    || !consumer.has_capacity()
+                    || !(is_browser || progress.reaches(offset))
                 {
                     break;
                 }
 
-                member.cursors[level] = at.next();
-                let Some(((_, info), dispatched)) = found.zip(dispatched) else { continue };
-                if !is_browser && at >= progress.end() {
-                    self.open(progress, at, info);
+                let record = match self.look_up_record(progress, offset) {
+                    WindowLookup::Record(entry, info) => Some((entry, info)),
+                    WindowLookup::Gap => None,
+                    WindowLookup::NotInWindow => return Some(offset),
+                };
+
+                if record.is_some() && !is_browser && self.exceeds_delivery_limit(failed_deliveries)
+                {
+                    if !self.discard(
+                        progress,
+                        offset,
+                        failed_deliveries,
+                        DeadLetterCause::DeliveryLimit,
+                    ) {
+                        break;
+                    }
+                    if let Some(backlog) = &mut self.backlog {
+                        backlog.remove_requeued(offset..offset.next());
+                    }
+                    continue;
                 }
 
-                let member = self.members.find_receiver(id)?;
-                if is_wanted && (is_browser || progress.hold(at, &member.holder)) {
-                    member.send(dispatched);
+                let is_unexpired = record.is_some_and(|(entry, info)| {
+                    self.expiry_ms(entry, info).is_none_or(|ms| ms > self.now_ms)
+                });
+                let group_owner =
+                    record.and_then(|(entry, info)| self.consumers.group_owner(entry, info.group));
+                let dispatched = record.map(|(entry, _)| {
+                    self.to_dispatched(entry, failed_deliveries, offset >= progress.end())
+                });
+                let consumer = self.consumers.get_for_delivery(consumer_id)?;
+                let is_match = is_unexpired
+                    && record.is_some_and(|(entry, _)| consumer.matches_selector(entry));
+                let is_for_other_consumer =
+                    !is_browser && group_owner.is_some_and(|owner_id| owner_id != consumer_id);
+                // The cursor must not pass a matching record that this consumer cannot take now.
+                if is_match
+                    && (is_for_other_consumer
+                        || record.is_some_and(|(entry, _)| !consumer.try_reserve_memory(entry)))
+                {
+                    break;
+                }
+
+                consumer.cursors[priority_level] = offset.next();
+                let Some(((_, info), dispatched)) = record.zip(dispatched) else { continue };
+                if !is_browser && offset >= progress.end() {
+                    self.track_ready_record(progress, offset, info);
+                }
+
+                let consumer = self.consumers.get_for_delivery(consumer_id)?;
+                if is_match && (is_browser || progress.hold(offset, &consumer.holder)) {
+                    consumer.push_delivery(dispatched);
                     let group = if is_browser { None } else { info.group };
-                    self.members.assign_group(group, id);
+                    self.consumers.assign_group(group, consumer_id);
                     if !is_browser && let Some(backlog) = &mut self.backlog {
-                        backlog.remove_returned(at..at.next());
+                        backlog.remove_requeued(offset..offset.next());
                     }
                 }
             }
@@ -376,160 +434,200 @@ impl<'a> LevelPass<'a> {
         None
     }
 
-    /// Whether a consumer that reads at the head has room.
+    /// Whether a consumer without a selector can take another record.
     fn has_free_consumer(&mut self) -> bool {
-        let is_single = self.rules.has_single_consumer;
-        self.members.served(is_single).any(|(_, it)| it.cursors.is_empty() && it.has_room())
+        self.consumers
+            .eligible_in_turn(self.arguments)
+            .any(|(_, consumer)| consumer.cursors.is_empty() && consumer.has_capacity())
     }
 
-    /// While the head waits and most records after it are finished, opens those of this priority and passes the others. This priority
-    /// would otherwise keep them all on the disk. Returns an offset if the log has to be read there first.
-    fn pass_other_priorities(&mut self, progress: &mut Progress) -> Option<Offset> {
-        // A member with room would move the read window back.
-        let is_single = self.rules.has_single_consumer;
-        if self.rules.level_of(u8::MAX) == 0
-            || self.head.is_none()
-            || self.members.served(is_single).any(|(_, it)| it.has_room())
-            || !self.has_finished_most(progress.end())
+    /// Moves the progress of this priority forward while its first record waits for a consumer and most later records are finished. Records of this priority become individually tracked, and those of other priorities are skipped. This priority would otherwise keep them all on the disk.
+    ///
+    /// Returns an offset if the log has to be read there first.
+    fn skip_other_priorities(&mut self, progress: &mut Progress) -> Option<Offset> {
+        // A consumer that can take a record would move the read window back.
+        let has_priorities = self.arguments.level_of(u8::MAX) > 0;
+        if !has_priorities
+            || self.waiting_head.is_none()
+            || self
+                .consumers
+                .eligible_in_turn(self.arguments)
+                .any(|(_, consumer)| consumer.has_capacity())
+            || !self.is_mostly_finished(progress.end())
         {
             return None;
         }
         loop {
-            let at = progress.end();
+            let offset = progress.end();
             let backlog = self.backlog.as_ref()?;
-            if at >= self.end || !progress.reaches(at) {
+            if offset >= self.end_offset || !progress.reaches(offset) {
                 return None;
             }
-            if backlog.count(self.level) == 0 {
-                progress.skip(at..self.end);
+            if backlog.undelivered_count(self.priority_level) == 0 {
+                progress.skip(offset..self.end_offset);
                 return None;
             }
-            match self.find(progress, at) {
-                Lookup::Record(_, info) => self.open(progress, at, info),
-                Lookup::Gap => {}
-                Lookup::Unread => return Some(at),
+            match self.look_up_record(progress, offset) {
+                WindowLookup::Record(_, info) => self.track_ready_record(progress, offset, info),
+                WindowLookup::Gap => {}
+                WindowLookup::NotInWindow => return Some(offset),
             }
         }
     }
 
-    /// Whether fewer than half of the records or of the bytes from `from` on still wait.
-    fn has_finished_most(&self, from: Offset) -> bool {
-        let Some((count, bytes)) = self.backlog.as_ref().map(Backlog::total) else { return false };
+    /// Whether fewer than half of the records, or of the stored bytes, from the offset `from` on still wait for a consumer.
+    fn is_mostly_finished(&self, from: Offset) -> bool {
+        let Some((waiting_count, waiting_bytes)) =
+            self.backlog.as_ref().map(Backlog::count_and_bytes)
+        else {
+            return false;
+        };
         let stored_bytes = || {
-            let size =
-                self.partition.log_at_hand().map_or(0, |log| log.size_of_segments(from..self.end));
+            let size = self
+                .partition
+                .log_at_hand()
+                .map_or(0, |log| log.size_of_segments(from..self.end_offset));
             i64::try_from(size).unwrap_or(i64::MAX)
         };
-        let offsets = self.end - from;
-        offsets > 2 * count
-            || (offsets > count && stored_bytes() > 2 * (bytes + count * RECORD_OVERHEAD))
+        let offset_count = self.end_offset - from;
+        offset_count > 2 * waiting_count
+            || (offset_count > waiting_count
+                && stored_bytes() > 2 * (waiting_bytes + waiting_count * RECORD_OVERHEAD_BYTES))
     }
 
-    /// Opens the first record that no member has looked at, and leaves it ready.
-    fn open(&mut self, progress: &mut Progress, at: Offset, info: DispatchInfo) {
-        progress.open_until(at.next());
+    /// Moves the progress past a never-delivered record, but leaves that record ready. It then counts like a requeued one.
+    fn track_ready_record(&mut self, progress: &mut Progress, offset: Offset, info: DispatchInfo) {
+        progress.open_until(offset.next());
         if let Some(backlog) = &mut self.backlog {
-            backlog.remove(self.level, info);
-            backlog.add_returned(at, info);
+            backlog.remove_undelivered(self.priority_level, info);
+            backlog.add_requeued(offset, info);
         }
     }
 
-    /// Looks up the record at an offset in the read window. Moves the progress past a gap, or past a record of another priority.
-    fn find(&self, progress: &mut Progress, at: Offset) -> Lookup<'a> {
-        if !self.window.offsets.contains(&at) {
-            return Lookup::Unread;
+    /// Looks up the record at `offset` in the cached read. If the offset has no record, or one of another priority, this moves `progress` past it and returns `Gap`.
+    fn look_up_record(&self, progress: &mut Progress, offset: Offset) -> WindowLookup<'a> {
+        if !self.read_window.offsets.contains(&offset) {
+            return WindowLookup::NotInWindow;
         }
 
-        let gap_end = match self.window.since(at) {
-            Some(entry) if entry.offset == at => match DispatchInfo::of(&entry.record()) {
-                info if usize::from(self.rules.level_of(info.priority)) == self.level => {
-                    return Lookup::Record(entry, info);
+        let gap_end = match self.read_window.since(offset) {
+            Some(entry) if entry.offset == offset => {
+                match DispatchInfo::from_record(&entry.record()) {
+                    info if usize::from(self.arguments.level_of(info.priority))
+                        == self.priority_level =>
+                    {
+                        return WindowLookup::Record(entry, info);
+                    }
+                    _ => offset.next(),
                 }
-                _ => at.next(),
-            },
-            next => next.map_or(self.window.offsets.end, |it| it.offset),
+            }
+            next_entry => next_entry.map_or(self.read_window.offsets.end, |entry| entry.offset),
         };
 
         // Every priority passes the same gap, so only the lowest one counts it.
-        if self.level == 0 && self.window.since(at).is_none_or(|it| it.offset > at) {
-            self.queue.pass(progress, at..gap_end);
+        if self.priority_level == 0
+            && self.read_window.since(offset).is_none_or(|entry| entry.offset > offset)
+        {
+            self.progress_store.pass(progress, offset..gap_end);
         } else {
-            progress.skip(at..gap_end);
+            progress.skip(offset..gap_end);
         }
-        Lookup::Gap
+        WindowLookup::Gap
     }
 
     fn exceeds_delivery_limit(&self, failures: i16) -> bool {
-        self.rules.delivery_limit.is_some_and(|it| i64::from(failures) > it)
+        self.arguments.delivery_limit.is_some_and(|limit| i64::from(failures) > limit)
     }
 
-    /// When a record expires: by the TTL that its queue had when it arrived, or by its own, whichever comes first.
-    fn expiry(&self, entry: &Entry, info: DispatchInfo) -> Option<i64> {
-        let earlier = self.earlier_ttls.iter().find(|it| entry.timestamp.0 < it.until_ms);
-        earlier
-            .map_or(self.rules.message_ttl_ms, |it| it.ttl_ms)
+    /// Returns when a record expires: by the TTL that its queue had when it arrived, or by its own, whichever comes first. `None` means never.
+    fn expiry_ms(&self, entry: &Entry, info: DispatchInfo) -> Option<i64> {
+        let ttl_at_arrival = self.earlier_ttls.iter().find(|ttl| entry.timestamp.0 < ttl.until_ms);
+        ttl_at_arrival
+            .map_or(self.arguments.message_ttl_ms, |ttl| ttl.ttl_ms)
             .map(|ms| entry.timestamp.plus_ms(ms).0)
             .into_iter()
             .chain(info.expires_ms)
             .min()
     }
 
-    /// Packs a record for a member, with its priority level and the number of its failed deliveries.
-    fn to_dispatched(&self, entry: &Entry, failures: i16, is_first: bool) -> DispatchedRecord {
+    /// Builds the form in which a record is sent to a consumer's node, with its priority level and what tells a redelivery.
+    fn to_dispatched(
+        &self,
+        entry: &Entry,
+        failed_deliveries: i16,
+        is_first_delivery: bool,
+    ) -> DispatchedRecord {
         let offset = entry.offset.0;
         let timestamp = entry.timestamp.0;
-        let level = self.level.try_into().unwrap_or(0);
+        let priority_level = self.priority_level.try_into().unwrap_or(0);
         DispatchedRecord {
             offset,
             timestamp,
-            level,
-            failures,
-            is_first,
-            is_inherited: entry.offset < self.inherited_end,
-            record: record_of(self.window, entry),
+            level: priority_level,
+            failures: failed_deliveries,
+            is_first: is_first_delivery,
+            is_inherited: entry.offset < self.epoch_start_offset,
+            record: delivery_bytes(self.read_window, entry),
         }
     }
 
     /// Whether the queue exceeds a length or byte limit, and so has to drop the record at its head.
     fn is_overflowing(&self, progress: &Progress) -> bool {
-        let drops_head = self.rules.is_limited() && self.rules.overflow == Overflow::DropHead;
+        let drops_head =
+            self.arguments.is_limited() && self.arguments.overflow == Overflow::DropHead;
         if !drops_head {
             return false;
         }
 
-        self.backlog.as_ref().map(Backlog::total).is_some_and(|(count, bytes)| {
-            let count = count + self.others_ready + progress.open_counts().0;
-            self.rules.length_max.is_some_and(|it| count > it)
-                || self.rules.bytes_max.is_some_and(|it| bytes > it)
-        })
+        self.backlog.as_ref().map(Backlog::count_and_bytes).is_some_and(
+            |(undelivered_count, bytes)| {
+                let (requeued_count, _) = progress.open_counts();
+                let ready_count =
+                    undelivered_count + self.requeued_in_other_levels + requeued_count;
+                self.arguments.length_max.is_some_and(|max| ready_count > max)
+                    || self.arguments.bytes_max.is_some_and(|max| bytes > max)
+            },
+        )
     }
 
-    /// Drops a record, or holds it until its dead letter is stored. Returns false if too many records are open.
+    /// Removes a record from the queue for `cause`. Without dead-lettering, the record is dropped. Otherwise it stays acquired until its dead letter is stored. Returns false, and does nothing, if the progress cannot track another record.
     fn discard(
         &mut self,
         progress: &mut Progress,
         offset: Offset,
-        deliveries: i16,
-        cause: Cause,
+        delivery_count: i16,
+        cause: DeadLetterCause,
     ) -> bool {
-        let level = self.level;
+        let priority_level = self.priority_level;
         let missing_queues = Vec::new();
-        let dead =
-            DeadLetter { offset, level, cause, deliveries, missing_queues, was_refused: false };
-        let id = self.partition.id();
-        let kept_end =
-            || self.routing.node().image().topology().kept_letters_end(id.topic_id, id.index);
+        let dead_letter = DeadLetter {
+            offset,
+            level: priority_level,
+            cause,
+            deliveries: delivery_count,
+            missing_queues,
+            was_refused: false,
+        };
+        let partition_id = self.partition.id();
+        // Messages below this offset keep the guarantee of an at-least-once policy that has been removed.
+        let retained_end = || {
+            self.queue_manager
+                .node()
+                .image()
+                .topology()
+                .kept_letters_end(partition_id.topic_id, partition_id.index)
+        };
 
-        if self.rules.dead_letter_exchange.is_none() && offset.0 >= kept_end() {
-            dead.cause.count_dropped(self.partition, offset);
-            progress.skip(dead.offset..dead.offset.next());
+        if self.arguments.dead_letter_exchange.is_none() && offset.0 >= retained_end() {
+            dead_letter.cause.count_dropped(self.partition, offset);
+            progress.skip(dead_letter.offset..dead_letter.offset.next());
             return true;
         }
 
-        let is_held = progress.hold(dead.offset, self.dead_letter_holder);
-        if is_held {
-            self.dead_letters.push_back(dead);
+        let is_acquired = progress.hold(dead_letter.offset, self.dead_letter_holder);
+        if is_acquired {
+            self.dead_letters.push_back(dead_letter);
         }
-        is_held
+        is_acquired
     }
 }

@@ -9,247 +9,294 @@ use futures_util::future::join_all;
 use gateway::filter::Selector;
 use records::{LeaderEpoch, Offset};
 
-use super::Dispatcher;
 use super::backlog::Backlog;
-use super::members::Member;
-use crate::driver::dead_letters::{Cause, DeadLetter};
+use super::consumers::PartitionConsumer;
+use super::{Dispatcher, PriorityLevel, ReleaseKind};
+use crate::driver::dead_letters::{DeadLetter, DeadLetterCause};
 use crate::driver::rpc::{
-    Attach, DeliveredRange, Depth, Outcome, QueueReply, QueueRequest, Update,
+    AttachRequest, ConsumerUpdate, DeliveredRange, Depth, Outcome, QueueReply, QueueRequest,
 };
-use crate::driver::slots::{Reply, Request};
+use crate::driver::slots::{DispatcherMessage, Responder};
 use crate::limits::MEMBER_SILENCE_MAX;
 
 impl Dispatcher {
-    /// Answers a request, or keeps it for after the next dispatch pass.
-    pub(super) fn take(&mut self, request: Request) {
-        let Some((ask, reply)) = request else { return self.drop_lost_members() };
-        let now = self.routing.now();
-        self.asked_at = now;
-        if self.members.consumers().next().is_some()
-            || matches!(ask, QueueRequest::Count { is_use: true } | QueueRequest::Update { .. })
+    /// Handles a request to the dispatcher, or postpones it until after the next dispatch pass. `None` is only a wake-up after a change of the metadata.
+    pub(super) fn handle_request(&mut self, message: DispatcherMessage) {
+        let Some((request, responder)) = message else { return self.drop_lost_consumers() };
+        let now = self.queue_manager.now();
+        self.last_request_at = now;
+        if self.consumers.non_transient().next().is_some()
+            || matches!(
+                request,
+                QueueRequest::Count { is_client_use: true } | QueueRequest::Update { .. }
+            )
         {
-            self.used_at = now;
+            self.last_used_at = now;
         }
 
-        match ask {
-            QueueRequest::Attach(attach) => drop(reply.send(self.attach(*attach))),
+        match request {
+            QueueRequest::Attach(attach) => drop(responder.send(self.attach_consumer(*attach))),
             QueueRequest::Activity => {
-                let consumers = self
-                    .members
-                    .consumers()
-                    .map(|it| (it.who.clone(), it.origin.clone(), it.held()));
-                let rates = self.members.rates_since(now.saturating_sub(2 * super::TICK));
-                drop(reply.send(QueueReply::Active(rates, consumers.collect())));
+                let consumers = self.consumers.non_transient().map(|consumer| {
+                    (consumer.who.clone(), consumer.origin.clone(), consumer.unsettled_count())
+                });
+                let rates =
+                    self.consumers.rates_since(now.saturating_sub(2 * super::TICK_INTERVAL));
+                drop(responder.send(QueueReply::Active(rates, consumers.collect())));
             }
-            QueueRequest::Take { member, received, wants } => {
-                match self.members.find(member) {
-                    Some(member) => {
-                        member.confirm(received);
-                        member.heard_at = now;
-                        if wants {
-                            member.parked = Some(reply);
+            QueueRequest::Fetch { consumer_id, received_count, wants_records } => {
+                match self.consumers.get_mut(consumer_id) {
+                    Some(consumer) => {
+                        consumer.confirm_received(received_count);
+                        consumer.heard_at = now;
+                        if wants_records {
+                            consumer.parked = Some(responder);
                         } else {
-                            drop(reply.send(QueueReply::Taken {
-                                epoch: self.epoch.0,
+                            drop(responder.send(QueueReply::Taken {
+                                epoch: self.leader_epoch.0,
                                 messages: Vec::new(),
                             }));
                         }
                     }
-                    None => drop(reply.send(QueueReply::Unknown)),
+                    None => drop(responder.send(QueueReply::Unknown)),
                 }
             }
-            QueueRequest::Update { member, ref update } => match self.update(member, update) {
-                None => drop(reply.send(QueueReply::Unknown)),
-                Some(sent) if self.is_abandoned() => {
-                    self.deferred.push((reply, QueueReply::Updated { sent, ready: 0 }));
+            QueueRequest::Update { consumer_id, ref update } => {
+                match self.apply_consumer_update(consumer_id, update) {
+                    None => drop(responder.send(QueueReply::Unknown)),
+                    // The last consumer of an auto-delete queue gets its response once the queue is deleted.
+                    Some(sent_count) if self.has_lost_last_consumer() => {
+                        self.responses_after_deletion
+                            .push((responder, QueueReply::Updated { sent: sent_count, ready: 0 }));
+                    }
+                    Some(_) if update.drains && !update.leaves => {
+                        self.postponed_requests.push((request, responder));
+                    }
+                    Some(sent_count) if update.leaves || update.syncs => {
+                        self.respond_once_stored(
+                            responder,
+                            QueueReply::Updated { sent: sent_count, ready: 0 },
+                        );
+                    }
+                    Some(sent_count) => {
+                        drop(responder.send(QueueReply::Updated { sent: sent_count, ready: 0 }));
+                    }
                 }
-                Some(_) if update.drains && !update.leaves => self.postponed.push((ask, reply)),
-                Some(sent) => self.reply(
-                    reply,
-                    QueueReply::Updated { sent, ready: 0 },
-                    update.leaves || update.syncs,
-                ),
-            },
+            }
             QueueRequest::Count { .. }
             | QueueRequest::CountAll { .. }
             | QueueRequest::Purge
-            | QueueRequest::StoreDeadLetters => self.postponed.push((ask, reply)),
-            QueueRequest::Describe(member) => {
-                let consumers = Vec::from_iter(self.members.find(member).map(|it| {
-                    let connection =
-                        it.origin.connection.as_ref().map(|id| format!(", connection {id}"));
-                    let address = format!("{}{}", it.who.address, connection.unwrap_or_default());
-                    crate::driver::rpc::ConsumerView { address, ..it.who.clone() }
-                }));
-                drop(reply.send(QueueReply::Counted(Depth { consumers, ..Depth::default() })));
+            | QueueRequest::StoreDeadLetters => self.postponed_requests.push((request, responder)),
+            QueueRequest::DescribeConsumer(consumer_id) => {
+                let consumers =
+                    Vec::from_iter(self.consumers.get_mut(consumer_id).map(|consumer| {
+                        let connection = consumer
+                            .origin
+                            .connection
+                            .as_ref()
+                            .map(|id| format!(", connection {id}"));
+                        let address =
+                            format!("{}{}", consumer.who.address, connection.unwrap_or_default());
+                        crate::driver::rpc::ConsumerView { address, ..consumer.who.clone() }
+                    }));
+                drop(responder.send(QueueReply::Counted(Depth { consumers, ..Depth::default() })));
             }
         }
     }
 
     /// Whether an auto-delete queue has lost its last consumer. Only the first partition decides that.
-    pub(super) fn is_abandoned(&self) -> bool {
+    pub(super) fn has_lost_last_consumer(&self) -> bool {
         self.queue.declared.is_auto_delete
             && self.partition.id().index == 0
-            && self.members.had_consumer
-            && self.members.consumers().next().is_none()
+            && self.consumers.had_consumer
+            && self.consumers.non_transient().next().is_none()
     }
 
-    /// Sends an answer. With `waits`, it is sent only once all progress so far is stored, and never if storing fails.
-    pub(super) fn reply(&self, reply: Reply, answer: QueueReply, waits: bool) {
-        if !waits {
-            return drop(reply.send(answer));
-        }
-        let storing = join_all(self.levels.iter().map(|it| it.progress.stored()));
-        self.routing.remote.spawn(async move {
-            if storing.await.into_iter().all(|it| it) {
-                let _ = reply.send(answer);
+    /// Sends a response once all progress so far is stored, and never if storing fails.
+    pub(super) fn respond_once_stored(&self, responder: Responder, response: QueueReply) {
+        let storing = join_all(
+            self.priority_levels.iter().map(|priority_level| priority_level.progress.stored()),
+        );
+        self.queue_manager.internal_client.spawn(async move {
+            if storing.await.into_iter().all(|is_stored| is_stored) {
+                let _ = responder.send(response);
             }
         });
     }
 
-    /// Whether records for a member have yet to be read.
-    fn awaits_read(&mut self, member: u64) -> bool {
+    /// Whether records for a consumer have yet to be read from the log.
+    fn awaits_read(&mut self, consumer_id: u64) -> bool {
         if self.queue.rules.is_stream() {
-            self.members.find(member).is_some_and(|it| it.awaits_read)
+            self.consumers.get_mut(consumer_id).is_some_and(|consumer| consumer.awaits_read)
         } else {
-            self.stall.is_some()
+            self.read_stall.is_some()
         }
     }
 
-    /// Serves the requests that have waited for a complete dispatch pass: drains, counts, purges, and those to store the dead letters.
-    /// Only such a pass finds all expired messages.
-    pub(super) fn answer_postponed(&mut self) {
-        for (ask, reply) in std::mem::take(&mut self.postponed) {
+    /// Handles the requests that have waited for a complete dispatch pass: drains, counts, purges, and those to store the dead letters. Only such a pass finds all expired messages.
+    pub(super) fn handle_postponed_requests(&mut self) {
+        for (request, responder) in std::mem::take(&mut self.postponed_requests) {
             // A declaration must not find a queue that is about to be deleted. A drain must not find a queue empty while its head is still
             // in tiered storage.
-            if (self.is_ending && matches!(ask, QueueRequest::Count { is_use: true }))
-                || matches!(ask, QueueRequest::Update { member, .. } if self.awaits_read(member))
+            if (self.is_deleting && matches!(request, QueueRequest::Count { is_client_use: true }))
+                || matches!(request, QueueRequest::Update { consumer_id, .. } if self.awaits_read(consumer_id))
             {
-                self.postponed.push((ask, reply));
+                self.postponed_requests.push((request, responder));
                 continue;
             }
 
             // A purge that has failed for its client must not drop the messages that were sent since.
-            let is_void =
-                || reply.is_closed() || self.routing.node().link().check(&reply.validity).is_err();
-            if matches!(ask, QueueRequest::Purge) && is_void() {
+            let has_caller_given_up = || {
+                responder.is_closed()
+                    || self.queue_manager.node().link().check(&responder.validity).is_err()
+            };
+            if matches!(request, QueueRequest::Purge) && has_caller_given_up() {
                 continue;
             }
 
-            if matches!(ask, QueueRequest::StoreDeadLetters) {
-                self.letters.store_all(reply.sender);
+            if matches!(request, QueueRequest::StoreDeadLetters) {
+                self.dead_letters.request_flush(responder.sender);
                 continue;
             }
 
-            let ready = self.ready();
-            if let QueueRequest::Update { member, update } = ask {
-                let answer = self.members.find(member).map_or(QueueReply::Unknown, |it| {
-                    it.limit = it.sent;
-                    QueueReply::Updated { sent: it.sent, ready }
-                });
-                self.reply(reply, answer, update.syncs);
+            let ready = self.ready_count();
+            if let QueueRequest::Update { consumer_id, update } = request {
+                let response =
+                    self.consumers.get_mut(consumer_id).map_or(QueueReply::Unknown, |consumer| {
+                        // The drain is complete, so the rest of the consumer's credit is forfeited.
+                        consumer.limit = consumer.sent;
+                        QueueReply::Updated { sent: consumer.sent, ready }
+                    });
+                if update.syncs {
+                    self.respond_once_stored(responder, response);
+                } else {
+                    drop(responder.send(response));
+                }
                 continue;
             }
 
-            let held: i64 =
-                self.levels.iter().map(|it| it.progress.with(|it| it.open_counts().1)).sum();
-            let (hidden, hidden_bytes) = match ask {
+            let unacknowledged: i64 =
+                self.priority_levels.iter().map(PriorityLevel::acquired_count).sum();
+            let (extra_count, extra_bytes) = match request {
                 QueueRequest::CountAll { for_deletion } => {
-                    let on_their_way = self.letters.len() + self.members.undelivered_count();
-                    let on_their_way = if for_deletion { on_their_way } else { 0 };
-                    let (count, bytes) = self.behind_transactions();
-                    (count + i64::try_from(on_their_way).unwrap_or(0), bytes)
+                    let in_transit = self.dead_letters.len() + self.consumers.in_transit_count();
+                    let in_transit = if for_deletion { in_transit } else { 0 };
+                    let (count, bytes) = self.size_behind_open_transactions();
+                    (count + i64::try_from(in_transit).unwrap_or(0), bytes)
                 }
                 _ => (0, 0),
             };
 
+            let (_, ready_bytes) = self.backlog.as_ref().map_or((0, 0), Backlog::count_and_bytes);
             let depth = Depth {
-                ready: ready + hidden,
-                bytes: self.backlog.as_ref().map_or(0, |it| it.total().1) + hidden_bytes,
-                unacknowledged: held,
-                consumers: self.members.consumers().map(|it| it.who.clone()).collect(),
+                ready: ready + extra_count,
+                bytes: ready_bytes + extra_bytes,
+                unacknowledged,
+                consumers: self
+                    .consumers
+                    .non_transient()
+                    .map(|consumer| consumer.who.clone())
+                    .collect(),
             };
 
-            let purges = matches!(ask, QueueRequest::Purge);
-            if purges {
-                self.purge_ready();
+            if matches!(request, QueueRequest::Purge) {
+                self.purge_ready_messages();
+                self.respond_once_stored(responder, QueueReply::Counted(depth));
+            } else {
+                drop(responder.send(QueueReply::Counted(depth)));
             }
-            self.reply(reply, QueueReply::Counted(depth), purges);
         }
     }
 
-    /// Upper bounds for the number and the bytes of the messages that [`Dispatcher::ready`] leaves out, because a transaction was open.
-    fn behind_transactions(&self) -> (i64, i64) {
-        let counted_to = match &self.backlog {
-            Some(backlog) if self.stall.is_none() => backlog.end.max(self.partition.log_start()),
+    /// Returns upper bounds for the number and the bytes of the committed messages that consumers cannot see yet, because an earlier transaction is open. The bytes are only computed for a queue with a byte limit.
+    fn size_behind_open_transactions(&self) -> (i64, i64) {
+        let counted_end = match &self.backlog {
+            Some(backlog) if self.read_stall.is_none() => {
+                backlog.end.max(self.partition.log_start())
+            }
             _ => self.partition.last_stable(),
         };
         let end = self.partition.high_watermark();
-        let count = (end - counted_to).max(0);
+        let count = (end - counted_end).max(0);
         let Some(bytes_max) = self.queue.rules.bytes_max.filter(|_| count > 0) else {
             return (count, 0);
         };
 
         // Records that cannot be measured at once count as a full queue.
-        let wanted = (usize::try_from(bytes_max).unwrap_or(usize::MAX), true);
+        // The limit of the read, and that it returns at least one batch.
+        let read_size = (usize::try_from(bytes_max).unwrap_or(usize::MAX), true);
         let log = self.partition.log_at_hand();
-        let slice =
-            log.and_then(|log| log.try_read(counted_to..end, wanted, broker::Wait::Never).ok()?);
-        let whole = slice.filter(|slice| slice.next >= end);
-        (count, whole.and_then(|slice| slice.len().try_into().ok()).unwrap_or(bytes_max))
+        let slice = log
+            .and_then(|log| log.try_read(counted_end..end, read_size, broker::Wait::Never).ok()?);
+        let complete_slice = slice.filter(|slice| slice.next >= end);
+        (count, complete_slice.and_then(|slice| slice.len().try_into().ok()).unwrap_or(bytes_max))
     }
 
-    /// Drops all ready messages. Pending dead letters go too, if some are protected or the queue has no dead-letter exchange.
-    fn purge_ready(&mut self) {
-        // An overdue queue would otherwise expire before the purge is answered.
-        let now = self.routing.now();
-        if self.unused_at() <= now && self.ends_at() == Duration::MAX {
-            self.used_at = now;
+    /// Drops all messages that wait for a consumer. Pending dead letters go too if the queue has no dead-letter exchange, or if some are stuck because of an ACL or a removed policy (`has_protected`).
+    fn purge_ready_messages(&mut self) {
+        // An overdue queue would otherwise expire before the purge gets its response.
+        let now = self.queue_manager.now();
+        if self.unused_deadline() <= now && self.deletion_time() == Duration::MAX {
+            self.last_used_at = now;
         }
 
-        if self.letters.has_protected() || self.queue.rules.dead_letter_exchange.is_none() {
-            for DeadLetter { level, offset, .. } in self.letters.purge() {
-                self.levels[level].progress.with(|it| it.finish(offset..offset.next()));
+        if self.dead_letters.has_protected() || self.queue.rules.dead_letter_exchange.is_none() {
+            for DeadLetter { level: priority_level, offset, .. } in self.dead_letters.purge() {
+                self.priority_levels[priority_level]
+                    .progress
+                    .with(|progress| progress.finish(offset..offset.next()));
             }
         }
 
         let end = match &self.backlog {
-            Some(backlog) if self.stall.is_none() => backlog.end,
+            Some(backlog) if self.read_stall.is_none() => backlog.end,
             _ => self.partition.last_stable(),
         };
-        for level in &self.levels {
-            level.progress.with(|it| _ = it.skip(Offset::ZERO..end));
+        for priority_level in &self.priority_levels {
+            priority_level.progress.with(|progress| _ = progress.skip(Offset::ZERO..end));
         }
         self.reset_backlog();
     }
 
-    /// Forgets the counts of the backlog, so that the next pass counts it again.
+    /// Forgets the counts of waiting messages, so that the next pass counts them again.
     pub(super) fn reset_backlog(&mut self) {
         if let Some(backlog) = &mut self.backlog {
             *backlog = Backlog::default();
         }
     }
 
-    /// Adds a member, and gives it the records that it claims from an earlier dispatcher.
-    fn attach(&mut self, attach: Attach) -> QueueReply {
-        let Attach { member: id, node, options, who, was_active, claims, origin, stream } = attach;
-        if self.members.find(id).is_some() {
+    /// Adds a consumer, and lets it acquire the unsettled records that it claims from an earlier dispatcher. A repeated request has no effect. Returns `InUse` if that conflicts with an exclusive consumer.
+    fn attach_consumer(&mut self, attach: AttachRequest) -> QueueReply {
+        let AttachRequest {
+            member: id,
+            node,
+            options,
+            who: identity,
+            was_active,
+            claims,
+            origin,
+            stream,
+        } = attach;
+        if self.consumers.get_mut(id).is_some() {
             return QueueReply::Attached;
         }
 
         // An exclusive consumer is the only one.
-        let first = self.members.consumers().next();
+        let first_consumer = self.consumers.non_transient().next();
         if !options.is_transient
-            && first.is_some_and(|it| it.options.is_exclusive || options.is_exclusive)
+            && first_consumer
+                .is_some_and(|existing| existing.options.is_exclusive || options.is_exclusive)
         {
             return QueueReply::InUse;
         }
 
         let holder: Holder = id.to_string().into();
-        for (level, offsets) in
-            claims.iter().filter_map(|it| self.level_and_offsets(it)).collect::<Vec<_>>()
+        for (priority_level, offsets) in claims
+            .iter()
+            .filter_map(|claim| self.validate_delivered_range(claim))
+            .collect::<Vec<_>>()
         {
-            self.levels[level].progress.with(|progress| {
+            self.priority_levels[priority_level].progress.with(|progress| {
                 for offset in offsets.start.0..offsets.end.0 {
                     _ = progress.hold(Offset(offset), &holder);
                 }
@@ -257,11 +304,11 @@ impl Dispatcher {
             self.reset_backlog();
         }
 
-        let filter = options.selector.as_deref().and_then(|it| Selector::parse(it).ok());
-        let outboxes = self.routing.remote.replicas.budget.outboxes();
+        let filter = options.selector.as_deref().and_then(|text| Selector::parse(text).ok());
+        let memory_pool = self.queue_manager.internal_client.replicas.budget.outboxes();
         let reads_past_head = filter.is_some() || options.is_browser;
-        let cursor_count = if reads_past_head { self.levels.len() } else { 0 };
-        let member = Member {
+        let cursor_count = if reads_past_head { self.priority_levels.len() } else { 0 };
+        let consumer = PartitionConsumer {
             id,
             holder,
             node,
@@ -271,95 +318,105 @@ impl Dispatcher {
             awaits_read: false,
             filter: filter.map(|selector| (selector, self.partition.clone())),
             options: *options,
-            room: (outboxes.room_for(&who.user, &self.partition.id().topic), outboxes.clone()),
+            room: memory_pool.room_for(&identity.user, &self.partition.id().topic),
+            memory_pool: memory_pool.clone(),
             is_draining: false,
-            who: *who,
+            who: *identity,
             origin,
             sequence: 0,
             limit: 0,
             sent: 0,
+            // The claimed records will be settled although this dispatcher has not sent them.
             settled: -claims.iter().map(DeliveredRange::len).sum::<i64>(),
             outbox: VecDeque::new(),
             outbox_bytes: 0,
             parked: None,
-            heard_at: self.asked_at,
+            heard_at: self.last_request_at,
         };
-        self.members.add(member, was_active && self.asked_at < self.opens_at);
+        // Only a consumer that returns before dispatching starts keeps its place as the single active one.
+        self.consumers.add(consumer, was_active && self.last_request_at < self.dispatch_starts_at);
         QueueReply::Attached
     }
 
-    /// Returns the priority and the offsets of delivered records. `None` if an unclean election has given those offsets to other records.
-    fn level_and_offsets(
+    /// Checks that a range of delivered records still means the same records, and returns its priority level and offsets. `None` if an unclean election since the delivery has given those offsets to other records.
+    fn validate_delivered_range(
         &self,
-        DeliveredRange { offsets, level, epoch }: &DeliveredRange,
+        DeliveredRange { offsets, level: priority_level, epoch }: &DeliveredRange,
     ) -> Option<(usize, Range<Offset>)> {
-        let level = usize::from(*level);
+        let priority_level = usize::from(*priority_level);
         let offsets = Offset(offsets.start)..Offset(offsets.end);
-        let was_there = || {
-            let written_in = self.earlier_epochs.iter().find(|(_, end)| offsets.end <= *end);
-            written_in.is_some_and(|(written, _)| *written <= Some(LeaderEpoch(*epoch)))
+        let existed_at_delivery = || {
+            let writing_epoch = self.earlier_epochs.iter().find(|(_, end)| offsets.end <= *end);
+            writing_epoch
+                .is_some_and(|(written_epoch, _)| *written_epoch <= Some(LeaderEpoch(*epoch)))
         };
-        (level < self.levels.len() && (*epoch == self.epoch.0 || was_there()))
-            .then_some((level, offsets))
+        (priority_level < self.priority_levels.len()
+            && (*epoch == self.leader_epoch.0 || existed_at_delivery()))
+        .then_some((priority_level, offsets))
     }
 
-    /// Applies a member's limit and settlements, unless the update is a repeat. Returns how many deliveries the member has got.
-    fn update(&mut self, id: u64, update: &Update) -> Option<u64> {
-        let member = self.members.find(id)?;
-        let holder = member.holder.clone();
-        let sent = member.sent;
-        if update.sequence <= std::mem::replace(&mut member.sequence, update.sequence) {
-            return Some(sent);
+    /// Applies a consumer's update: its new send limit, its settlements, and perhaps its cancellation or departure. A repeated update has no effect. Returns how many deliveries the consumer has got in all, or `None` if it is unknown.
+    fn apply_consumer_update(&mut self, consumer_id: u64, update: &ConsumerUpdate) -> Option<u64> {
+        let consumer = self.consumers.get_mut(consumer_id)?;
+        let holder = consumer.holder.clone();
+        let sent_count = consumer.sent;
+        let last_sequence = std::mem::replace(&mut consumer.sequence, update.sequence);
+        if update.sequence <= last_sequence {
+            return Some(sent_count);
         }
 
-        member.limit = if update.cancels { sent } else { update.limit };
-        member.heard_at = self.asked_at;
-        member.is_draining = update.drains;
-        member.settled += update.settlements.iter().map(|(range, _)| range.len()).sum::<i64>();
+        consumer.limit = if update.cancels { sent_count } else { update.limit };
+        consumer.heard_at = self.last_request_at;
+        consumer.is_draining = update.drains;
+        consumer.settled += update.settlements.iter().map(|(range, _)| range.len()).sum::<i64>();
         if update.drains {
-            member.room.0.give_up();
+            consumer.room.give_up();
         }
 
-        member.options.is_transient |= update.cancels;
+        consumer.options.is_transient |= update.cancels;
         if self.queue.rules.is_stream() {
-            // The member's node releases only records that the client has not seen, and then all later ones too. So the position can go
-            // back.
+            // The consumer's node releases only records that the client has not seen, and then all later ones too. So the position can go back.
             for (range, outcome) in &update.settlements {
                 if *outcome == Outcome::Release {
-                    member.go_back(range.offsets.start);
+                    consumer.rewind_to(range.offsets.start);
                 }
             }
         }
 
         for (range, outcome) in &update.settlements {
-            if let Some((level, offsets)) = self.level_and_offsets(range) {
-                self.settle(&holder, level, offsets, *outcome);
+            if let Some((priority_level, offsets)) = self.validate_delivered_range(range) {
+                self.settle_records(&holder, priority_level, offsets, *outcome);
             }
         }
 
         if update.leaves {
-            self.members.remove_where(|it| it.id == id);
-            // The member has settled all that its client has seen, so the other records do not count as failed deliveries.
-            let counts_as_failure = false;
-            self.put_back(&holder, counts_as_failure);
+            self.consumers.remove_where(|consumer| consumer.id == consumer_id);
+            // The consumer has settled all that its client has seen, so the other records do not count as failed deliveries.
+            self.release_records(&holder, ReleaseKind::NotDelivered);
         }
 
-        Some(sent)
+        Some(sent_count)
     }
 
-    /// Applies an outcome to records that `holder` was given. An acknowledgement counts even if another member holds the record by now.
-    fn settle(&mut self, holder: &Holder, level: usize, offsets: Range<Offset>, outcome: Outcome) {
+    /// Applies an AMQP outcome to records that the consumer `holder` was given: finishes them, requeues them, or turns them into dead letters. An acknowledgement counts even if another consumer holds the record by now.
+    fn settle_records(
+        &mut self,
+        holder: &Holder,
+        priority_level: usize,
+        offsets: Range<Offset>,
+        outcome: Outcome,
+    ) {
         // A rejected record below this offset becomes a dead letter.
-        let letters_end = match outcome {
+        let dead_letters_end = match outcome {
             Outcome::Reject if self.queue.rules.dead_letter_exchange.is_none() => {
-                self.kept_letters_end()
+                self.retained_dead_letters_end()
             }
             _ => Offset::MAX,
         };
         let dead_letter_holder = &self.dead_letter_holder;
-        let dead = &mut self.letters.waiting;
+        let pending_dead_letters = &mut self.dead_letters.waiting;
         let partition = &self.partition;
-        let moves_end = self.levels[level].progress.with(|progress| {
+        let has_moved_end = self.priority_levels[priority_level].progress.with(|progress| {
             let end = progress.end();
             match outcome {
                 Outcome::Accept => progress.finish(offsets.clone()),
@@ -372,19 +429,21 @@ impl Dispatcher {
                             continue;
                         }
 
+                        // `false`: the delivery is not stored as a failed one.
                         progress.put_back(holder, offset..offset.next(), false);
-                        let deliveries = progress.head(offset).1.saturating_add(1);
-                        if offset < letters_end && progress.hold(offset, dead_letter_holder) {
-                            dead.push_back(DeadLetter {
+                        let (_, earlier_deliveries) = progress.head(offset);
+                        let delivery_count = earlier_deliveries.saturating_add(1);
+                        if offset < dead_letters_end && progress.hold(offset, dead_letter_holder) {
+                            pending_dead_letters.push_back(DeadLetter {
                                 offset,
-                                level,
-                                cause: Cause::Rejected,
-                                deliveries,
+                                level: priority_level,
+                                cause: DeadLetterCause::Rejected,
+                                deliveries: delivery_count,
                                 missing_queues: Vec::new(),
                                 was_refused: false,
                             });
                         } else {
-                            Cause::Rejected.count_dropped(partition, offset);
+                            DeadLetterCause::Rejected.count_dropped(partition, offset);
                             progress.finish(offset..offset.next());
                         }
                     }
@@ -393,40 +452,41 @@ impl Dispatcher {
             progress.end() > end
         });
 
-        if moves_end {
+        // The settlement has passed records that were counted as never delivered.
+        if has_moved_end {
             self.reset_backlog();
         }
         match outcome {
             Outcome::Requeue | Outcome::Release => {
-                self.note_returned(offsets);
+                self.on_records_requeued(offsets);
             }
             Outcome::Accept => {
                 if let Some(backlog) = &mut self.backlog {
-                    backlog.remove_returned(offsets);
+                    backlog.remove_requeued(offsets);
                 }
             }
             Outcome::Reject => {}
         }
     }
 
-    /// Takes back the records of members whose node is gone or silent.
-    pub(super) fn drop_lost_members(&mut self) {
-        let image = self.routing.node().image();
-        let now = self.routing.now();
+    /// Removes the consumers whose node is fenced, has restarted, or has been silent for too long. Their records are requeued as failed deliveries.
+    pub(super) fn drop_lost_consumers(&mut self) {
+        let image = self.queue_manager.node().image();
+        let now = self.queue_manager.now();
         // A node may know of its own registration before this one does.
-        let is_gone = |(node, epoch)| {
-            image.broker(node).is_none_or(|it| it.epoch > epoch || (it.epoch == epoch && it.fenced))
+        let is_node_gone = |(node, epoch)| {
+            image.broker(node).is_none_or(|broker| {
+                broker.epoch > epoch || (broker.epoch == epoch && broker.fenced)
+            })
         };
-        if self.members.consumers().next().is_some() {
-            self.used_at = now;
+        if self.consumers.non_transient().next().is_some() {
+            self.last_used_at = now;
         }
 
-        for holder in self
-            .members
-            .remove_where(|it| is_gone(it.node) || now > it.heard_at + MEMBER_SILENCE_MAX)
-        {
-            let counts_as_failure = true;
-            self.put_back(&holder, counts_as_failure);
+        for holder in self.consumers.remove_where(|consumer| {
+            is_node_gone(consumer.node) || now > consumer.heard_at + MEMBER_SILENCE_MAX
+        }) {
+            self.release_records(&holder, ReleaseKind::FailedDelivery);
         }
     }
 }

@@ -1,7 +1,6 @@
 //! The state that a channel shares with the tasks of its subscriptions, behind one lock. No I/O happens here.
 //!
-//! A message is first in the mailbox of its subscription, then among the channel's unsettled deliveries, and then among the
-//! settlements of its partition until the dispatcher confirms those. This file has the channel's side, and `tasks` the other.
+//! A message is first in the buffer of its subscription, then among the channel's unsettled deliveries, and then among the settlements of its partition until the dispatcher confirms those. This file has the channel's side, and `tasks` the other.
 
 mod shared_prefetch;
 mod tasks;
@@ -18,49 +17,52 @@ use bytes::Bytes;
 use gateway::{Error, Kind, Result};
 use parking_lot::{Mutex, MutexGuard};
 
-use self::unsettled::{HeldDeliveries, UnsettledDeliveries};
+use self::unsettled::{DeliveryRun, UnsettledDeliveries};
 use super::events::{Allowance, Delivery, Event, Subscription};
 use super::subscription::{
-    Flow, MailboxEntry, Phase, Role, StreamPosition, SubscribedPartition, SubscriptionState,
+    BufferedMessage, FlowState, Phase, StreamPosition, SubscribedPartition, SubscriptionKind,
+    SubscriptionState,
 };
 use crate::driver::clients::{ChannelConsumer, ChannelView};
-use crate::driver::routing::Replier;
-use crate::driver::rpc::{DispatchedRecord, Outcome, keeps_turn};
-use crate::driver::traffic::{Event as Counted, HostTraffic};
+use crate::driver::queue_manager::ReplyConsumer;
+use crate::driver::rpc::{DispatchedRecord, Outcome, keeps_round_robin_turn};
+use crate::driver::traffic::{MessageEvent as Counted, VhostTraffic};
 use crate::limits::REPLIES_BYTES_MAX;
 
-pub(super) struct Shared(Mutex<ChannelState>);
+pub(super) struct SharedChannelState(Mutex<ChannelState>);
 
 #[derive(Default)]
 pub(super) struct ChannelState {
     subscriptions: BTreeMap<Subscription, SubscriptionState>,
-    last_subscription: u64,
+    last_subscription_id: u64,
     pub last_tag: u64,
     unsettled: UnsettledDeliveries,
     unsent: VecDeque<UnsentDelivery>,
-    /// The subscriptions that may have an event, in the order of their turns.
-    due: VecDeque<Subscription>,
+    /// The subscriptions that may have an event, in round-robin order.
+    pollable: VecDeque<Subscription>,
     /// The failures that the channel has not heard of yet.
-    ended: Vec<FailedSubscription>,
-    /// The subscriptions in [`Flow::Parked`].
-    parked: Vec<Subscription>,
-    /// A mailbox may have messages.
+    failures: Vec<FailedSubscription>,
+    /// The subscriptions in [`FlowState::Paused`].
+    paused: Vec<Subscription>,
+    /// A subscription's buffer may have messages.
+    #[deprecated = "RN:pub:8290238:has_mail:may_have_buffered"]
     pub has_mail: bool,
-    /// A browser's mailbox had messages at the last check for stalls. A browser cannot give them back.
+    /// A browser's buffer had messages at the last check for stalls. A browser cannot give them back.
+    #[deprecated = "RN:pub:8174991:has_copies:has_buffered_browser_messages"]
     pub has_copies: bool,
     /// The subscriptions that have lost a dispatcher while the client had their messages.
-    abandoned: Vec<Subscription>,
+    disconnected: Vec<Subscription>,
     /// How many settlements of the client were lost, so that their messages will be delivered again.
     pub lost_settlements: usize,
     /// The client has settled, fetched or cancelled something since the last flush.
     pub has_unflushed: bool,
     pub shared_prefetch: u32,
-    /// The partitions were told that the shared prefetch is used up. They must be woken when it has room again.
+    /// The partitions were told that the shared prefetch is used up. They must be woken when some of it is free again.
     was_prefetch_full: bool,
     /// The subscriptions that have given messages back because the shared prefetch was used up. The first one gets it next.
-    turns: VecDeque<Subscription>,
-    channel: Option<Waker>,
-    traffic: Arc<HostTraffic>,
+    prefetch_waiters: VecDeque<Subscription>,
+    channel_waker: Option<Waker>,
+    traffic: Arc<VhostTraffic>,
 }
 
 /// A subscription that has failed.
@@ -71,16 +73,16 @@ struct FailedSubscription {
 
 /// A delivery that needs no acknowledgement, and that the socket does not have yet.
 struct UnsentDelivery {
-    held: HeldDeliveries,
-    /// The position in the connection's stream at which its last frame ends, or [`UNWRITTEN`].
-    end: u64,
+    deliveries: DeliveryRun,
+    /// The position in the connection's stream at which its last frame ends, or [`NOT_WRITTEN_YET`].
+    end_position: u64,
 }
 
-const UNWRITTEN: u64 = u64::MAX;
+const NOT_WRITTEN_YET: u64 = u64::MAX;
 
-impl Shared {
-    pub(super) fn new(traffic: Arc<HostTraffic>) -> Shared {
-        Shared(Mutex::new(ChannelState { traffic, ..ChannelState::default() }))
+impl SharedChannelState {
+    pub(super) fn new(traffic: Arc<VhostTraffic>) -> SharedChannelState {
+        SharedChannelState(Mutex::new(ChannelState { traffic, ..ChannelState::default() }))
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, ChannelState> {
@@ -88,22 +90,27 @@ impl Shared {
     }
 }
 
-impl Replier for Shared {
-    fn take_reply(&self, token: u128, record: Bytes) -> bool {
+impl ReplyConsumer for SharedChannelState {
+    /// Buffers a direct reply for the subscription with this secret token. Returns false if there is no such subscription, or its buffer or the node's memory is full.
+    fn deliver_reply(&self, token: u128, record: Bytes) -> bool {
         let mut state = self.lock();
-        let admitted = state.subscriptions.iter().find_map(|(&id, subscription)| {
-            let Role::DirectReplies { token: own_token, routing, .. } = &subscription.role else {
+        let accepted = state.subscriptions.iter().find_map(|(&id, subscription)| {
+            let SubscriptionKind::DirectReplies {
+                token: subscription_token, queue_manager, ..
+            } = &subscription.role
+            else {
                 return None;
             };
-            if *own_token != token || subscription.mailbox_bytes >= REPLIES_BYTES_MAX {
+            if *subscription_token != token || subscription.mailbox_bytes >= REPLIES_BYTES_MAX {
                 return None;
             }
 
-            let budget = routing.remote.replicas.budget.deliveries();
+            let budget = queue_manager.internal_client.replicas.budget.deliveries();
             Some((id, budget.admit_reply(&record, subscription.mailbox.is_empty())?))
         });
-        let Some((id, record)) = admitted else { return false };
+        let Some((id, record)) = accepted else { return false };
 
+        // A direct reply comes from no log, so it has no offset.
         let reply = DispatchedRecord {
             offset: 0,
             timestamp: 0,
@@ -117,14 +124,19 @@ impl Replier for Shared {
         true
     }
 
-    fn note_missed(&self, token: u128) {
+    /// Marks the direct-reply subscription with this token as having lost replies, so that it ends once its buffer is delivered.
+    fn mark_replies_missed(&self, token: u128) {
         let mut state = self.lock();
         for (&id, subscription) in &mut state.subscriptions {
-            if let Role::DirectReplies { token: own_token, has_missed, .. } = &mut subscription.role
-                && *own_token == token
+            if let SubscriptionKind::DirectReplies {
+                token: subscription_token,
+                has_lost_replies: has_missed,
+                ..
+            } = &mut subscription.role
+                && *subscription_token == token
             {
                 *has_missed = true;
-                state.wake(id);
+                state.wake_channel(id);
                 return;
             }
         }
@@ -133,9 +145,9 @@ impl Replier for Shared {
 
 impl ChannelState {
     /// Registers the channel's task, which the next change of a subscription wakes.
-    pub(super) fn wait<T>(&mut self, context: &Context<'_>) -> Poll<T> {
-        if !self.channel.as_ref().is_some_and(|it| it.will_wake(context.waker())) {
-            self.channel = Some(context.waker().clone());
+    pub(super) fn register_waker<T>(&mut self, context: &Context<'_>) -> Poll<T> {
+        if !self.channel_waker.as_ref().is_some_and(|waker| waker.will_wake(context.waker())) {
+            self.channel_waker = Some(context.waker().clone());
         }
         Poll::Pending
     }
@@ -163,116 +175,122 @@ impl ChannelState {
     }
 
     pub(super) fn add(&mut self, subscription: SubscriptionState) -> Subscription {
-        self.last_subscription += 1;
-        let id = Subscription(self.last_subscription);
+        self.last_subscription_id += 1;
+        let id = Subscription(self.last_subscription_id);
         self.subscriptions.insert(id, subscription);
         id
     }
 
-    /// Whether a new subscription has attached to all its dispatchers, or has failed. `None` while that is undecided.
-    pub(super) fn attachment(&mut self, id: Subscription) -> Option<Result<()>> {
-        if let Some(index) = self.ended.iter().position(|ended| ended.id == id) {
-            return Some(Err(self.ended.remove(index).error));
+    /// Returns whether a new subscription has attached to the dispatchers of all its partitions, or has failed. `None` while that is undecided. From its success on, the subscription gives events.
+    pub(super) fn attach_result(&mut self, id: Subscription) -> Option<Result<()>> {
+        if let Some(index) = self.failures.iter().position(|failure| failure.id == id) {
+            return Some(Err(self.failures.remove(index).error));
         }
 
         let subscription = self.subscriptions.get_mut(&id)?;
         let partitions = &subscription.partitions;
-        let is_attached = !partitions.is_empty() && partitions.iter().all(|it| it.is_attached);
+        let is_attached =
+            !partitions.is_empty() && partitions.iter().all(|partition| partition.is_attached);
         subscription.is_announced = is_attached;
-        self.make_due(id);
+        self.mark_pollable(id);
         is_attached.then_some(Ok(()))
     }
 
-    /// Queues a subscription for [`ChannelState::next`], unless it is queued already or gives no events.
-    fn make_due(&mut self, id: Subscription) {
+    /// Queues a subscription for [`ChannelState::next_event`], unless it is queued already or gives no events.
+    fn mark_pollable(&mut self, id: Subscription) {
         let Some(subscription) = self.subscriptions.get_mut(&id) else { return };
-        if !subscription.is_due && subscription.is_announced && !subscription.is_getter() {
+        if !subscription.is_due && subscription.is_announced && !subscription.is_basic_get() {
             subscription.is_due = true;
-            self.due.push_back(id);
+            self.pollable.push_back(id);
         }
     }
 
-    /// Stops the deliveries of a subscription, and gives its mailbox back. The client keeps what it holds.
-    pub(super) fn stop(&mut self, id: Subscription) {
+    /// Stops the deliveries of a subscription, and gives its buffered messages back to the queue. The client keeps those that it has got.
+    pub(super) fn stop_subscription(&mut self, id: Subscription) {
         self.has_unflushed = true;
-        self.ended.retain(|ended| ended.id != id);
+        self.failures.retain(|failure| failure.id != id);
         let Some(subscription) = self.subscriptions.get_mut(&id) else { return };
         subscription.phase = Phase::Stopped;
-        subscription.release_mailbox();
-        subscription.wake();
+        subscription.release_buffered();
+        subscription.wake_tasks();
 
         // Direct replies have no task that would remove their subscription.
-        if matches!(subscription.role, Role::DirectReplies { .. }) {
+        if matches!(subscription.role, SubscriptionKind::DirectReplies { .. }) {
             self.subscriptions.remove(&id);
         }
     }
 
-    /// Requeues the messages that came by `basic.get` or to a cancelled consumer, if the channel has a consumer.
-    /// Returns whether there were any.
-    pub(super) fn requeue_without_consumer(&mut self) -> bool {
+    /// Requeues the unsettled messages that came by `basic.get` or to a cancelled consumer, if the channel also has a running consumer. Returns whether there were any.
+    pub(super) fn requeue_ownerless_deliveries(&mut self) -> bool {
         let is_consumer = |subscription: &SubscriptionState| {
-            !subscription.is_getter() && !subscription.is_stopped()
+            !subscription.is_basic_get() && !subscription.is_stopped()
         };
         if !self.subscriptions.values().any(is_consumer) {
             return false;
         }
 
-        let others: Vec<Subscription> = self
+        let non_consumers: Vec<Subscription> = self
             .subscriptions
             .iter()
             .filter(|(_, subscription)| !is_consumer(subscription) && subscription.unsettled > 0)
             .map(|(id, _)| *id)
             .collect();
-        for &id in &others {
+        for &id in &non_consumers {
             self.settle(0..=u64::MAX, Outcome::Requeue, Some(id));
         }
-        !others.is_empty()
+        !non_consumers.is_empty()
     }
 
     /// Requeues all unsettled deliveries, and stops all subscriptions.
     pub(super) fn close(&mut self) {
-        self.drop_unfinished();
+        self.release_unwritten_delivery();
         self.settle(0..=u64::MAX, Outcome::Requeue, None);
 
         let ids = Vec::from_iter(self.subscriptions.keys().copied());
         for id in ids {
-            self.stop(id);
+            self.stop_subscription(id);
         }
     }
 
-    /// Sets the prefetch or the credit of a subscription, and begins or ends a drain.
-    pub(super) fn allow(&mut self, id: Subscription, allowance: Allowance, drains: bool) {
+    /// Sets the prefetch count or the credit of a subscription. `phase` says whether it only drains what is ready now. A stopped subscription stays as it is.
+    pub(super) fn set_flow_control(
+        &mut self,
+        id: Subscription,
+        flow_control: Allowance,
+        phase: Phase,
+    ) {
         let Some(subscription) = self.subscriptions.get_mut(&id) else { return };
         if subscription.is_stopped() {
             return;
         }
 
-        subscription.allowance = allowance;
-        subscription.phase = if drains { Phase::Draining } else { Phase::Active };
-        if !subscription.is_parked() {
+        subscription.allowance = flow_control;
+        subscription.phase = phase;
+        if !subscription.is_paused() {
             subscription.resend_limits();
         }
-        self.make_due(id);
+        self.mark_pollable(id);
     }
 
     /// Begins a `basic.get`: drains the subscription with a credit of one message.
     pub(super) fn begin_get(&mut self, id: Subscription) {
         self.has_unflushed = true;
         if let Some(subscription) = self.subscriptions.get_mut(&id) {
-            subscription.role = Role::Getter;
+            subscription.role = SubscriptionKind::BasicGet;
         }
-        self.allow(id, Allowance::Credit(1), true);
+        self.set_flow_control(id, Allowance::Credit(1), Phase::Draining);
     }
 
-    /// Ends a `basic.get` with its message, if any, and the number of messages that wait after it. `None` until the drain is complete.
-    pub(super) fn end_get(
+    /// Completes a `basic.get` with its message, if any, and the number of messages that wait after it. `None` until every partition has responded. The other partitions' messages go back to the queue.
+    pub(super) fn try_complete_get(
         &mut self,
         id: Subscription,
         now: Duration,
     ) -> Option<Result<Option<(Delivery, i64)>>> {
-        let Some(subscription) = self.subscriptions.get(&id).filter(|it| !it.is_stopped()) else {
-            let error = match self.ended.iter().find(|ended| ended.id == id) {
-                Some(ended) => ended.error.clone(),
+        let Some(subscription) = self.subscriptions.get(&id).filter(|state| !state.is_stopped())
+        else {
+            let error = match self.failures.iter().find(|failure| failure.id == id) {
+                Some(failure) => failure.error.clone(),
                 None => Kind::NotFound.because("the queue was deleted"),
             };
             return Some(Err(error));
@@ -284,47 +302,54 @@ impl ChannelState {
         let partitions = subscription.partitions.iter();
         let available: i64 =
             partitions.map(|partition| partition.ready + i64::from(partition.waiting)).sum();
-        let delivery = self.deliver(id, now);
+        let delivery = self.take_delivery(id, now);
 
         let subscription = self.subscriptions.get_mut(&id)?;
         subscription.phase = Phase::Active;
         subscription.allowance = Allowance::Credit(0);
-        subscription.release_mailbox();
+        subscription.release_buffered();
         Some(Ok(delivery.map(|delivery| (delivery, available - 1))))
     }
 
-    /// Takes the oldest message from a subscription's mailbox, gives it the next delivery tag, and tracks it until it is settled.
-    fn deliver(&mut self, id: Subscription, now: Duration) -> Option<Delivery> {
+    /// Takes the oldest message from a subscription's buffer, gives it the next delivery tag, and tracks it until it is settled. `None` if the buffer is empty.
+    fn take_delivery(&mut self, id: Subscription, now: Duration) -> Option<Delivery> {
         let subscription = self.subscriptions.get_mut(&id)?;
-        let entry = subscription.pop()?;
+        let entry = subscription.pop_buffered()?;
         let range = entry.range();
-        let MailboxEntry { partition, epoch, dispatched } = entry;
+        let BufferedMessage { partition, epoch, dispatched } = entry;
 
         if let Allowance::Credit(credit) = &mut subscription.allowance {
             *credit = credit.saturating_sub(1);
         }
-        if subscription.flow == Flow::Stalled {
-            subscription.flow = Flow::Flowing;
+        if subscription.flow == FlowState::Stalled {
+            subscription.flow = FlowState::Flowing;
         }
         subscription.partitions[partition].position =
             Some(StreamPosition { offset: dispatched.offset + 1, epoch: Some(epoch) });
         self.last_tag += 1;
 
-        let is_fetched = subscription.is_getter();
-        let held = HeldDeliveries { subscription: id, partition, range, since: now, is_fetched };
+        let is_basic_get = subscription.is_basic_get();
+        let deliveries = DeliveryRun {
+            subscription: id,
+            partition,
+            range,
+            since: now,
+            is_fetched: is_basic_get,
+        };
         if subscription.options.is_browser {
             // A browser gets a copy, and has nothing to settle.
         } else if subscription.options.is_settled {
+            // A no-ack delivery is settled once the socket has it.
             subscription.unsent += 1;
-            self.unsent.push_back(UnsentDelivery { held, end: UNWRITTEN });
+            self.unsent.push_back(UnsentDelivery { deliveries, end_position: NOT_WRITTEN_YET });
         } else {
             subscription.unsettled += 1;
             subscription.partitions[partition].unsettled += 1;
-            self.unsettled.push(self.last_tag, held);
+            self.unsettled.push(self.last_tag, deliveries);
         }
 
-        let count = |event| self.traffic.count_for(subscription.queue.as_deref(), event, 1);
-        if !is_fetched {
+        let count = |event| self.traffic.count_for_queue(subscription.queue.as_deref(), event, 1);
+        if !is_basic_get {
             let needs_ack = subscription.needs_acks();
             count(if needs_ack { Counted::Delivered } else { Counted::DeliveredWithoutAck });
         }
@@ -333,116 +358,122 @@ impl ChannelState {
         }
 
         let queue = subscription.queue.clone();
-        let place = subscription.topic.clone().zip(partition.try_into().ok());
-        Some(Delivery { subscription: id, tag: self.last_tag, queue, dispatched, place })
+        let topic_partition = subscription.topic.clone().zip(partition.try_into().ok());
+        Some(Delivery { subscription: id, tag: self.last_tag, queue, dispatched, topic_partition })
     }
 
-    /// The next event for the client. Failures come first, and then the subscriptions take turns.
-    pub(super) fn next(&mut self, now: Duration) -> Option<Event> {
-        if let Some(FailedSubscription { id, error }) = self.ended.pop() {
+    /// Returns the next event for the client: a delivery, a completed drain, or the end of a subscription. Failures come first, and then the subscriptions are served round robin.
+    pub(super) fn next_event(&mut self, now: Duration) -> Option<Event> {
+        if let Some(FailedSubscription { id, error }) = self.failures.pop() {
             return Some(Event::Ended(id, error));
         }
 
         let is_prefetch_full = self.is_prefetch_full();
-        for _ in 0..self.due.len() {
-            let id = self.due.pop_front()?;
+        for _ in 0..self.pollable.len() {
+            let id = self.pollable.pop_front()?;
             let Some(subscription) = self.subscriptions.get_mut(&id) else { continue };
 
             let has_delivery = !subscription.mailbox.is_empty()
                 && subscription.may_deliver()
-                && !subscription.is_getter();
+                && !subscription.is_basic_get();
             if has_delivery {
                 let needs_acks = subscription.needs_acks();
                 if is_prefetch_full && needs_acks {
                     subscription.is_due = false;
-                    self.await_turn(id);
+                    self.wait_for_shared_prefetch(id);
                     continue;
                 }
 
-                if !is_prefetch_full && keeps_turn(subscription.unsettled.into(), self.last_tag) {
-                    self.due.push_front(id);
+                if !is_prefetch_full
+                    && keeps_round_robin_turn(subscription.unsettled.into(), self.last_tag)
+                {
+                    self.pollable.push_front(id);
                 } else {
-                    self.due.push_back(id);
+                    self.pollable.push_back(id);
                 }
-                let delivery = self.deliver(id, now);
-                // Room is announced late, because a waiting message usually fills it. One without acknowledgement does not.
+                let delivery = self.take_delivery(id, now);
+                // Free shared prefetch is announced late, because a waiting message usually uses it up. One without acknowledgement does not.
                 if self.is_prefetch_full() || !needs_acks {
-                    self.pass_turn();
-                    self.announce_prefetch();
+                    self.advance_prefetch_waiters();
+                    self.notify_if_prefetch_changed();
                 }
-                if !self.parked.is_empty() {
-                    self.resume_parked(self.is_prefetch_full());
+                if !self.paused.is_empty() {
+                    self.resume_paused();
                 }
                 return delivery.map(Event::Delivery);
             }
 
             subscription.is_due = false;
-            if matches!(subscription.role, Role::DirectReplies { has_missed: true, .. }) {
-                self.stop(id);
+            if matches!(
+                subscription.role,
+                SubscriptionKind::DirectReplies { has_lost_replies: true, .. }
+            ) {
+                self.stop_subscription(id);
                 let error = Kind::Busy.because("the consumer has missed direct replies");
                 return Some(Event::Ended(id, error));
             }
 
-            if subscription.is_drained() && !subscription.is_getter() {
+            if subscription.is_drained() && !subscription.is_basic_get() {
                 subscription.phase = Phase::Active;
                 subscription.allowance = Allowance::Credit(0);
                 // A browser has no way to give a message back.
                 if !subscription.options.is_browser {
-                    subscription.release_mailbox();
+                    subscription.release_buffered();
                 }
                 return Some(Event::Drained(id));
             }
         }
 
-        self.resume_parked(is_prefetch_full);
-        self.pass_turn();
-        self.announce_prefetch();
+        self.resume_paused();
+        self.advance_prefetch_waiters();
+        self.notify_if_prefetch_changed();
         None
     }
 
-    /// Resumes each parked subscription that can deliver again, so that it asks for messages.
-    fn resume_parked(&mut self, is_prefetch_full: bool) {
-        self.parked.retain(|id| {
+    /// Resumes each paused subscription that can deliver again, so that it asks for messages. A subscription is paused when it has given its buffered messages back because its client did not take them.
+    fn resume_paused(&mut self) {
+        let is_prefetch_full = self.is_prefetch_full();
+        self.paused.retain(|id| {
             let Some(subscription) = self.subscriptions.get_mut(id) else { return false };
             if subscription.is_stopped() {
                 return false;
             }
 
             // All messages that were on their way are given back first, so the order holds.
-            let is_held_back = is_prefetch_full && subscription.needs_acks();
-            let resumes =
-                !is_held_back && subscription.may_deliver() && subscription.has_received_all();
-            if resumes {
-                subscription.set_flow(Flow::Flowing);
+            let lacks_prefetch = is_prefetch_full && subscription.needs_acks();
+            let should_resume =
+                !lacks_prefetch && subscription.may_deliver() && subscription.has_received_all();
+            if should_resume {
+                subscription.set_flow_state(FlowState::Flowing);
             }
-            !resumes
+            !should_resume
         });
     }
 
-    /// Parks the subscriptions that have had messages since the last call, and have delivered none. Other consumers get those messages.
-    pub(super) fn park_stalled(&mut self) {
+    /// Pauses the subscriptions that have had buffered messages since the last call, and have delivered none. Their messages go back to the queue, for other consumers.
+    pub(super) fn pause_stalled_subscriptions(&mut self) {
         // A queue without a leader must not keep the shared prefetch from the others.
-        self.end_turn();
+        self.pop_prefetch_waiter();
         self.has_copies = self.subscriptions.values().any(|subscription| {
             subscription.options.is_browser && !subscription.mailbox.is_empty()
         });
-        self.has_mail = self.has_copies || !self.turns.is_empty();
+        self.has_mail = self.has_copies || !self.prefetch_waiters.is_empty();
 
         for (&id, subscription) in &mut self.subscriptions {
-            if subscription.options.is_browser || subscription.is_getter() {
+            if subscription.options.is_browser || subscription.is_basic_get() {
                 continue;
             }
 
-            let has_mail = !subscription.mailbox.is_empty();
-            self.has_mail |= has_mail;
+            let has_buffered = !subscription.mailbox.is_empty();
+            self.has_mail |= has_buffered;
             match subscription.flow {
-                Flow::Flowing if has_mail => subscription.flow = Flow::Stalled,
-                Flow::Stalled if has_mail => {
-                    subscription.set_flow(Flow::Parked);
-                    self.parked.push(id);
+                FlowState::Flowing if has_buffered => subscription.flow = FlowState::Stalled,
+                FlowState::Stalled if has_buffered => {
+                    subscription.set_flow_state(FlowState::Paused);
+                    self.paused.push(id);
                 }
-                Flow::Stalled => subscription.flow = Flow::Flowing,
-                Flow::Flowing | Flow::Parked | Flow::InTurn => {}
+                FlowState::Stalled => subscription.flow = FlowState::Flowing,
+                FlowState::Flowing | FlowState::Paused | FlowState::OwnsSharedPrefetch => {}
             }
         }
     }
@@ -451,44 +482,57 @@ impl ChannelState {
         self.unsettled.len() > 0
     }
 
-    /// The acknowledgement timeout that an unsettled delivery has exceeded. `default` applies to queues that set none.
-    pub(super) fn exceeded_timeout(&self, now: Duration, default: Duration) -> Option<Duration> {
-        let shortest = self.subscriptions.values().map(|it| it.ack_timeout(default)).min()?;
-        let mut candidates = self.unsettled.values().take_while(|it| it.since + shortest <= now);
-        candidates.find_map(|held| {
-            let timeout = self.subscriptions.get(&held.subscription)?.ack_timeout(default);
-            (held.since + timeout <= now).then_some(timeout)
+    /// Returns the acknowledgement timeout that an unsettled delivery has exceeded, if there is one. `default` applies to queues that set none.
+    pub(super) fn exceeded_ack_timeout(
+        &self,
+        now: Duration,
+        default: Duration,
+    ) -> Option<Duration> {
+        let shortest = self
+            .subscriptions
+            .values()
+            .map(|subscription| subscription.ack_timeout(default))
+            .min()?;
+        let mut candidates =
+            self.unsettled.values().take_while(|deliveries| deliveries.since + shortest <= now);
+        candidates.find_map(|deliveries| {
+            let timeout = self.subscriptions.get(&deliveries.subscription)?.ack_timeout(default);
+            (deliveries.since + timeout <= now).then_some(timeout)
         })
     }
 
     /// The tags of a subscription's unsettled deliveries.
-    pub(super) fn tags_of(&self, id: Subscription) -> Vec<u64> {
-        let own = self.unsettled.iter().filter(|(_, held)| held.subscription == id);
-        own.flat_map(|(tags, _)| tags).collect()
+    pub(super) fn unsettled_tags(&self, id: Subscription) -> Vec<u64> {
+        let matching =
+            self.unsettled.iter().filter(|(_, deliveries)| deliveries.subscription == id);
+        matching.flat_map(|(tags, _)| tags).collect()
     }
 
     /// The subscription of an unsettled delivery.
     pub(super) fn subscription_of(&self, tag: u64) -> Option<Subscription> {
-        self.unsettled.get(tag).map(|held| held.subscription)
+        self.unsettled.get(tag).map(|deliveries| deliveries.subscription)
     }
 
-    /// Settles the deliveries with these tags, of the subscription `only` or of all. The next updates tell the dispatchers.
+    /// Settles the deliveries with these tags, of the subscription `only_subscription` or of all. The next updates tell the dispatchers.
     pub(super) fn settle(
         &mut self,
         tags: RangeInclusive<u64>,
         outcome: Outcome,
-        only: Option<Subscription>,
+        only_subscription: Option<Subscription>,
     ) {
         self.has_unflushed = true;
         if tags.is_empty() {
             return;
         }
 
-        let is_selected = |held: &HeldDeliveries| only.is_none_or(|id| id == held.subscription);
-        for held in self.unsettled.extract(tags, is_selected) {
-            let count = held.len();
-            let HeldDeliveries { subscription: id, partition, range, .. } = held;
-            if outcome.is_final() && self.abandoned.contains(&id) {
+        let is_selected = |deliveries: &DeliveryRun| {
+            only_subscription.is_none_or(|id| id == deliveries.subscription)
+        };
+        for deliveries in self.unsettled.extract(tags, is_selected) {
+            let count = deliveries.len();
+            let DeliveryRun { subscription: id, partition, range, .. } = deliveries;
+            // The subscription has lost its dispatcher for good, so the message will come again.
+            if outcome.is_final() && self.disconnected.contains(&id) {
                 self.lost_settlements += 1;
             }
 
@@ -498,52 +542,53 @@ impl ChannelState {
             subscription.partitions[partition].unsettled -= count;
             if outcome == Outcome::Accept {
                 let queue = subscription.queue.as_deref();
-                self.traffic.count_for(queue, Counted::Acknowledged, count.into());
+                self.traffic.count_for_queue(queue, Counted::Acknowledged, count.into());
             }
 
-            // In a stream queue, every outcome only makes room for the next message.
+            // In a stream queue, every outcome only frees prefetch for the next message.
             let outcome = if subscription.reads_stream() { Outcome::Accept } else { outcome };
-            subscription.partitions[partition].settle(range, outcome);
-            subscription.wake();
+            subscription.partitions[partition].queue_settlement(range, outcome);
+            subscription.wake_tasks();
 
             if !subscription.mailbox.is_empty() && !subscription.is_due {
                 subscription.is_due = true;
-                self.due.push_back(id);
+                self.pollable.push_back(id);
             }
         }
     }
 
     /// Asks the dispatchers to make all settlements so far durable.
-    pub(super) fn sync(&mut self) {
+    pub(super) fn request_sync(&mut self) {
         for subscription in self.subscriptions.values_mut() {
             for partition in &mut subscription.partitions {
                 partition.wants_sync |= std::mem::take(&mut partition.has_unsynced);
             }
-            subscription.wake();
+            subscription.wake_tasks();
         }
     }
 
-    /// Whether a delivery with one of these tags, of the subscription `only` or of any, has lost its dispatcher for good.
-    pub(super) fn is_abandoned(
+    /// Whether an unsettled delivery with one of these tags, of the subscription `only_subscription` or of any, has lost its dispatcher for good.
+    pub(super) fn has_disconnected_delivery(
         &self,
         tags: &RangeInclusive<u64>,
-        only: Option<Subscription>,
+        only_subscription: Option<Subscription>,
     ) -> bool {
-        if self.abandoned.is_empty() {
+        if self.disconnected.is_empty() {
             return false;
         }
 
-        self.unsettled.iter().any(|(held_tags, held)| {
-            let overlaps = held_tags.start() <= tags.end() && tags.start() <= held_tags.end();
-            let is_selected = only.is_none_or(|id| id == held.subscription);
-            overlaps && is_selected && self.abandoned.contains(&held.subscription)
+        self.unsettled.iter().any(|(delivery_tags, deliveries)| {
+            let overlaps =
+                delivery_tags.start() <= tags.end() && tags.start() <= delivery_tags.end();
+            let is_selected = only_subscription.is_none_or(|id| id == deliveries.subscription);
+            overlaps && is_selected && self.disconnected.contains(&deliveries.subscription)
         })
     }
 
-    /// Fails if a settlement was lost since `lost_settlements` had the value `known`.
-    pub(super) fn require_settlements(&self, known: usize) -> Result<()> {
+    /// Fails if a settlement was lost since `lost_settlements` had the value `lost_before`.
+    pub(super) fn require_no_lost_settlements(&self, lost_before: usize) -> Result<()> {
         Kind::TimedOut.unless(
-            self.lost_settlements == known,
+            self.lost_settlements == lost_before,
             "the leader of a queue has not taken an acknowledgement",
         )
     }

@@ -11,8 +11,10 @@ use std::time::Duration;
 use broker::topology::Queue;
 
 use super::events::{Allowance, Subscription};
-use crate::driver::routing::Routing;
-use crate::driver::rpc::{DeliveredRange, DispatchedRecord, Outcome, SubscriptionOptions, Update};
+use crate::driver::queue_manager::QueueManager;
+use crate::driver::rpc::{
+    ConsumerUpdate, DeliveredRange, DispatchedRecord, Outcome, SubscriptionOptions,
+};
 use crate::limits::DELIVERY_WINDOW;
 
 /// Names one partition of one subscription.
@@ -28,36 +30,44 @@ pub(super) struct SubscriptionState {
     /// The name of the queue's topic.
     pub topic: Option<Arc<str>>,
     pub options: SubscriptionOptions,
+    #[deprecated = "RN:pub:4881903:allowance:flow_control"]
     pub allowance: Allowance,
-    pub role: Role,
+    pub role: SubscriptionKind,
     pub phase: Phase,
-    pub flow: Flow,
+    #[deprecated = "RN:pub:2232463:flow:flow_state"]
+    pub flow: FlowState,
     pub partitions: Vec<PartitionState>,
     /// The messages that have come from the dispatchers, and that the client has not got yet.
-    pub mailbox: VecDeque<MailboxEntry>,
+    #[deprecated = "RN:pub:1223454:mailbox:buffer"]
+    pub mailbox: VecDeque<BufferedMessage>,
+    #[deprecated = "RN:pub:2706496:mailbox_bytes:buffer_bytes"]
     pub mailbox_bytes: usize,
     /// How many of its deliveries the client has not settled.
+    #[deprecated = "RN:pub:9618442:unsettled:unsettled_count"]
     pub unsettled: u32,
     /// How many of its deliveries need no acknowledgement, and have not reached the socket.
+    #[deprecated = "RN:pub:654436:unsent:unsent_count"]
     pub unsent: u32,
     /// The subscription is in the channel's queue of those that may have an event.
+    #[deprecated = "RN:pub:1938482:is_due:is_pollable"]
     pub is_due: bool,
     /// The channel knows of the subscription. Before that, a failure is the result of `subscribe`, not an event.
+    #[deprecated = "RN:pub:924630:is_announced:is_established"]
     pub is_announced: bool,
 }
 
 /// What a subscription is for.
-pub(super) enum Role {
+pub(super) enum SubscriptionKind {
     /// Its messages become events of the channel.
     Consumer,
     /// It serves `basic.get`, which takes one message at a time.
-    Getter,
+    BasicGet,
     /// It consumes the direct replies that are addressed to `token`.
     DirectReplies {
         token: u128,
-        routing: Arc<Routing>,
-        /// A reply was lost, so the subscription ends once its mailbox is empty.
-        has_missed: bool,
+        queue_manager: Arc<QueueManager>,
+        /// A reply was lost, so the subscription ends once its buffer is empty.
+        has_lost_replies: bool,
     },
 }
 
@@ -72,46 +82,55 @@ pub(super) enum Phase {
     Stopped,
 }
 
-/// Whether the client keeps up with the mailbox.
+/// Whether the client keeps up with the buffered messages.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Flow {
+pub(super) enum FlowState {
     Flowing,
-    /// The mailbox had messages at the last check for stalls, and none was delivered since.
+    /// The buffer had messages at the last check for stalls, and none was delivered since.
     Stalled,
-    /// The subscription has given its messages back, and asks for none until it can deliver one. Its mailbox stays empty.
-    Parked,
+    /// The subscription has given its messages back, and asks for none until it can deliver one. Its buffer stays empty.
+    Paused,
     /// The subscription has the channel's shared prefetch to itself, until it has drained its queue once.
-    InTurn,
+    OwnsSharedPrefetch,
 }
 
-/// A message in the mailbox of a subscription.
-pub(super) struct MailboxEntry {
+/// A message in the buffer of a subscription.
+pub(super) struct BufferedMessage {
     pub partition: usize,
     /// The leader epoch of the dispatcher that has sent the message.
+    #[deprecated = "RN:pub:6384059:epoch:leader_epoch"]
     pub epoch: i32,
     pub dispatched: DispatchedRecord,
 }
 
-/// What a subscription knows of its member at the dispatcher of one partition.
+/// What a subscription knows of its consumer at the dispatcher of one partition.
 #[derive(Default)]
 pub(super) struct PartitionState {
     pub is_attached: bool,
-    /// How many deliveries the current member has received.
+    /// How many deliveries the current consumer has received.
+    #[deprecated = "RN:pub:1456470:received:received_count"]
     pub received: u64,
-    /// Where a new member resumes in a stream queue.
+    /// Where a new consumer resumes in a stream queue.
     pub position: Option<StreamPosition>,
-    /// How many messages of this partition are in the mailbox.
+    /// How many messages of this partition are in the buffer.
+    #[deprecated = "RN:pub:5893792:waiting:buffered_count"]
     pub waiting: u32,
+    #[deprecated = "RN:pub:1347503:unsettled:unsettled_count"]
     pub unsettled: u32,
     /// The settlements for the next update.
     pub settlements: Vec<(DeliveredRange, Outcome)>,
-    /// The last update, until the dispatcher answers it.
-    pub sending: Option<Arc<Update>>,
+    /// The last update, until the dispatcher responds to it.
+    #[deprecated = "RN:pub:6550889:sending:in_flight_update"]
+    pub sending: Option<Arc<ConsumerUpdate>>,
     /// The sequence number of the last update.
+    #[deprecated = "RN:pub:9268220:sequence:update_sequence"]
     pub sequence: u64,
-    /// The delivery limit in the last update. `u64::MAX` forces another update.
+    /// The send limit in the last update. `u64::MAX` forces another update.
+    #[deprecated = "RN:pub:3096677:limit:send_limit"]
     pub limit: u64,
+    #[deprecated = "RN:pub:494401:wants_drain:needs_drain"]
     pub wants_drain: bool,
+    #[deprecated = "RN:pub:2345899:wants_sync:needs_sync"]
     pub wants_sync: bool,
     /// Some settlement may not be durable yet.
     pub has_unsynced: bool,
@@ -119,20 +138,22 @@ pub(super) struct PartitionState {
     pub final_count: Option<u64>,
     pub has_cancelled: bool,
     /// How many messages waited in the partition at the last drain or cancellation.
+    #[deprecated = "RN:pub:8325206:ready:ready_count"]
     pub ready: i64,
-    /// Wakes the task that follows the partition.
+    /// Wakes the task that consumes the partition.
+    #[deprecated = "RN:pub:589334:task:task_waker"]
     pub task: Option<Waker>,
 }
 
-/// See [`StreamReading`](crate::driver::rpc::StreamReading).
+/// See [`StreamCursor`](crate::driver::rpc::StreamReading).
 #[derive(Clone, Copy)]
 pub(super) struct StreamPosition {
     pub offset: i64,
     pub epoch: Option<i32>,
 }
 
-impl MailboxEntry {
-    /// Names the message in a settlement or a claim.
+impl BufferedMessage {
+    /// Returns the range by which a settlement or a claim names this message.
     pub(super) fn range(&self) -> DeliveredRange {
         let offset = self.dispatched.offset;
         DeliveredRange {
@@ -145,9 +166,9 @@ impl MailboxEntry {
 
 impl PartitionState {
     /// Queues a settlement for the next update. Consecutive messages with one outcome share an entry.
-    pub(super) fn settle(&mut self, range: DeliveredRange, outcome: Outcome) {
+    pub(super) fn queue_settlement(&mut self, range: DeliveredRange, outcome: Outcome) {
         let is_merged = self.settlements.last_mut().is_some_and(|(last_range, last_outcome)| {
-            *last_outcome == outcome && last_range.absorb(&range)
+            *last_outcome == outcome && last_range.try_extend(&range)
         });
         if !is_merged {
             self.settlements.push((range, outcome));
@@ -156,11 +177,11 @@ impl PartitionState {
     }
 
     /// Whether all deliveries before a drain or a cancellation have come.
-    fn is_complete(&self) -> bool {
+    fn has_received_all(&self) -> bool {
         !self.wants_drain && self.final_count.is_some_and(|count| self.received >= count)
     }
 
-    /// Whether a request to make the settlements durable is unsent or unanswered.
+    /// Whether a request to make the settlements durable is unsent, or has no response yet.
     pub(super) fn awaits_sync(&self) -> bool {
         self.wants_sync || self.sending.as_ref().is_some_and(|update| update.syncs)
     }
@@ -181,16 +202,16 @@ impl SubscriptionState {
     pub(super) fn new(
         queue: Option<Arc<Queue>>,
         options: SubscriptionOptions,
-        allowance: Allowance,
+        flow_control: Allowance,
     ) -> Self {
         SubscriptionState {
             queue,
             topic: None,
             options,
-            allowance,
-            role: Role::Consumer,
+            allowance: flow_control,
+            role: SubscriptionKind::Consumer,
             phase: Phase::Active,
-            flow: Flow::Flowing,
+            flow: FlowState::Flowing,
             partitions: Vec::new(),
             mailbox: VecDeque::new(),
             mailbox_bytes: 0,
@@ -201,12 +222,13 @@ impl SubscriptionState {
         }
     }
 
-    /// A subscription to the direct replies that are addressed to `token`.
-    pub(super) fn for_replies(token: u128, routing: Arc<Routing>) -> Self {
+    /// Creates a subscription to the RabbitMQ direct replies that are addressed to `token`.
+    pub(super) fn for_replies(token: u128, queue_manager: Arc<QueueManager>) -> Self {
         // Nobody settles a direct reply, just as nobody settles a browser's copy.
         let options = SubscriptionOptions { is_browser: true, ..SubscriptionOptions::default() };
         let mut subscription = SubscriptionState::new(None, options, Allowance::Prefetch(0));
-        subscription.role = Role::DirectReplies { token, routing, has_missed: false };
+        subscription.role =
+            SubscriptionKind::DirectReplies { token, queue_manager, has_lost_replies: false };
         subscription.is_announced = true;
         subscription.partitions = vec![PartitionState::default()];
         subscription
@@ -220,16 +242,16 @@ impl SubscriptionState {
         self.queue.as_ref().is_some_and(|queue| queue.rules.is_stream())
     }
 
-    pub(super) fn is_getter(&self) -> bool {
-        matches!(self.role, Role::Getter)
+    pub(super) fn is_basic_get(&self) -> bool {
+        matches!(self.role, SubscriptionKind::BasicGet)
     }
 
     pub(super) fn is_stopped(&self) -> bool {
         self.phase == Phase::Stopped
     }
 
-    pub(super) fn is_parked(&self) -> bool {
-        self.flow == Flow::Parked
+    pub(super) fn is_paused(&self) -> bool {
+        self.flow == FlowState::Paused
     }
 
     /// Whether the client must acknowledge the deliveries.
@@ -239,10 +261,11 @@ impl SubscriptionState {
 
     /// Whether the dispatchers must say when they have sent their last message.
     pub(super) fn needs_drain(&self) -> bool {
-        self.phase == Phase::Draining || matches!(self.flow, Flow::Parked | Flow::InTurn)
+        self.phase == Phase::Draining
+            || matches!(self.flow, FlowState::Paused | FlowState::OwnsSharedPrefetch)
     }
 
-    /// Whether the members have nothing left to do, and can leave their dispatchers.
+    /// Whether the subscription is stopped and has no open delivery, so that its consumers can leave their dispatchers.
     pub(super) fn is_leaving(&self) -> bool {
         self.is_stopped() && self.unsettled == 0 && self.unsent == 0
     }
@@ -257,12 +280,12 @@ impl SubscriptionState {
 
     /// Whether every partition has received all deliveries before a drain or a cancellation.
     pub(super) fn has_received_all(&self) -> bool {
-        self.partitions.iter().all(PartitionState::is_complete)
+        self.partitions.iter().all(PartitionState::has_received_all)
     }
 
     /// Whether the drain that the client has asked for is complete.
     pub(super) fn is_drained(&self) -> bool {
-        let will_resume = self.is_parked() && self.may_deliver();
+        let will_resume = self.is_paused() && self.may_deliver();
         self.phase == Phase::Draining && !will_resume && self.has_received_all()
     }
 
@@ -274,12 +297,13 @@ impl SubscriptionState {
 
     /// How long the client may hold a delivery. `default` applies if the queue sets no timeout.
     pub(super) fn ack_timeout(&self, default: Duration) -> Duration {
-        let own_ms = self.queue.as_ref().and_then(|queue| queue.rules.consumer_timeout_ms);
-        own_ms.map_or(default, |ms| Duration::from_millis(ms.unsigned_abs()))
+        let queue_timeout_ms =
+            self.queue.as_ref().and_then(|queue| queue.rules.consumer_timeout_ms);
+        queue_timeout_ms.map_or(default, |ms| Duration::from_millis(ms.unsigned_abs()))
     }
 
     /// Wakes the tasks of all partitions.
-    pub(super) fn wake(&mut self) {
+    pub(super) fn wake_tasks(&mut self) {
         for partition in &mut self.partitions {
             if let Some(task) = partition.task.take() {
                 task.wake();
@@ -287,14 +311,14 @@ impl SubscriptionState {
         }
     }
 
-    /// Registers the task of a partition for the next [`SubscriptionState::wake`].
-    pub(super) fn wait<T>(&mut self, partition: usize, context: &Context<'_>) -> Poll<T> {
+    /// Registers the task of a partition for the next [`SubscriptionState::wake_tasks`].
+    pub(super) fn register_waker<T>(&mut self, partition: usize, context: &Context<'_>) -> Poll<T> {
         self.partitions[partition].task.get_or_insert_with(|| context.waker().clone());
         Poll::Pending
     }
 
-    /// Takes the oldest message from the mailbox, and wakes the partitions, which may now ask for more.
-    pub(super) fn pop(&mut self) -> Option<MailboxEntry> {
+    /// Takes the oldest message from the buffer, and wakes the partition tasks, which may now ask for more.
+    pub(super) fn pop_buffered(&mut self) -> Option<BufferedMessage> {
         let entry = self.mailbox.pop_front()?;
         self.mailbox_bytes -= entry.dispatched.record.len();
         self.partitions[entry.partition].waiting -= 1;
@@ -303,86 +327,92 @@ impl SubscriptionState {
             self.mailbox = VecDeque::new();
         }
 
-        self.wake();
+        self.wake_tasks();
         Some(entry)
     }
 
-    /// Gives all messages in the mailbox back to their dispatchers. A browser's copies are dropped.
-    pub(super) fn release_mailbox(&mut self) {
-        while let Some(entry) = self.pop() {
+    /// Gives all buffered messages back to their dispatchers. A browser's copies are dropped.
+    pub(super) fn release_buffered(&mut self) {
+        while let Some(entry) = self.pop_buffered() {
             if !self.options.is_browser {
-                self.partitions[entry.partition].settle(entry.range(), Outcome::Release);
+                self.partitions[entry.partition].queue_settlement(entry.range(), Outcome::Release);
             }
         }
     }
 
-    /// Changes the flow, and tells the dispatchers. A parked subscription gives its messages back.
-    pub(super) fn set_flow(&mut self, flow: Flow) {
-        self.flow = flow;
-        if self.is_parked() {
-            self.release_mailbox();
+    /// Changes the flow state, and tells the dispatchers. A paused subscription gives its buffered messages back.
+    pub(super) fn set_flow_state(&mut self, flow_state: FlowState) {
+        self.flow = flow_state;
+        if self.is_paused() {
+            self.release_buffered();
         }
         self.resend_limits();
     }
 
-    /// Makes every partition send its delivery limit again, with a drain if one is needed.
+    /// Makes every partition send its dispatcher an update with its current credit, and with a drain if one is needed.
     pub(super) fn resend_limits(&mut self) {
-        let wants_drain = self.needs_drain();
+        let needs_drain = self.needs_drain();
         for partition in &mut self.partitions {
-            partition.wants_drain = wants_drain;
+            partition.wants_drain = needs_drain;
             partition.final_count = None;
             // The dispatcher may have lowered the limit.
             partition.limit = u64::MAX;
         }
-        self.wake();
+        self.wake_tasks();
     }
 
-    /// How many more messages the dispatcher of a partition may send. `shared` is this subscription's part of the channel's prefetch.
-    fn room(&self, partition: &PartitionState, shared: Option<u32>) -> u32 {
+    /// Returns how many more messages the dispatcher of a partition may send, given the prefetch count or the credit, and the messages that are buffered already. `shared_prefetch` is this subscription's part of the channel's prefetch.
+    fn available_credit(&self, partition: &PartitionState, shared_prefetch: Option<u32>) -> u32 {
         let window = DELIVERY_WINDOW.saturating_sub(partition.waiting);
-        let room = match self.allowance {
-            _ if self.is_parked() => 0,
+        let allowed = match self.allowance {
+            _ if self.is_paused() => 0,
+            // A completed drain has used up the credit.
             Allowance::Credit(_) if partition.final_count.is_some() => 0,
             Allowance::Credit(credit) => credit.saturating_sub(partition.waiting),
             Allowance::Prefetch(_) if self.options.is_settled => window,
-            Allowance::Prefetch(own) => {
-                let own = (own > 0).then(|| own.saturating_sub(partition.unsettled));
-                let free = own.into_iter().chain(shared).min();
+            Allowance::Prefetch(prefetch) => {
+                // A prefetch count of zero means no limit.
+                let prefetch = (prefetch > 0).then(|| prefetch.saturating_sub(partition.unsettled));
+                let free = prefetch.into_iter().chain(shared_prefetch).min();
                 free.map_or(window, |free| free.saturating_sub(partition.waiting))
             }
         };
-        room.min(window)
+        allowed.min(window)
     }
 
-    /// The update that a partition has to send next. An unanswered update is returned again.
-    pub(super) fn update(&mut self, index: usize, shared: Option<u32>) -> Option<Arc<Update>> {
-        let leaves = self.is_leaving();
+    /// Returns the update that the partition at `index` has to send to its dispatcher: its settlements, its send limit, and any drain, cancellation or sync. An update without a response is returned again. `None` if there is nothing to say.
+    pub(super) fn next_update(
+        &mut self,
+        index: usize,
+        shared_prefetch: Option<u32>,
+    ) -> Option<Arc<ConsumerUpdate>> {
+        let is_leaving = self.is_leaving();
         let is_stopped = self.is_stopped();
-        let room = self.room(&self.partitions[index], shared);
+        let credit = self.available_credit(&self.partitions[index], shared_prefetch);
         let partition = &mut self.partitions[index];
-        let limit = partition.received + u64::from(room);
+        let send_limit = partition.received + u64::from(credit);
 
         let must_cancel = is_stopped && !partition.has_cancelled;
-        let moves_limit =
-            !is_stopped && limit != partition.limit && partition.final_count.is_none();
-        let has_news = moves_limit
-            || leaves
+        let has_new_limit =
+            !is_stopped && send_limit != partition.limit && partition.final_count.is_none();
+        let has_changes = has_new_limit
+            || is_leaving
             || must_cancel
             || partition.wants_drain
             || partition.wants_sync
             || !partition.settlements.is_empty();
 
-        if partition.sending.is_none() && has_news {
+        if partition.sending.is_none() && has_changes {
             partition.sequence += 1;
-            partition.limit = limit;
+            partition.limit = send_limit;
             partition.has_cancelled = is_stopped;
-            partition.sending = Some(Arc::new(Update {
+            partition.sending = Some(Arc::new(ConsumerUpdate {
                 sequence: partition.sequence,
-                limit,
+                limit: send_limit,
                 settlements: std::mem::take(&mut partition.settlements),
                 drains: std::mem::take(&mut partition.wants_drain),
                 cancels: is_stopped,
-                leaves,
+                leaves: is_leaving,
                 syncs: std::mem::take(&mut partition.wants_sync),
             }));
         }
@@ -392,8 +422,8 @@ impl SubscriptionState {
 
 impl Drop for SubscriptionState {
     fn drop(&mut self) {
-        if let Role::DirectReplies { token, routing, .. } = &self.role {
-            routing.repliers.lock().remove(token);
+        if let SubscriptionKind::DirectReplies { token, queue_manager, .. } = &self.role {
+            queue_manager.reply_consumers.lock().remove(token);
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::future::poll_fn;
 use std::task::{Context, Poll};
 
-use super::subscriber::{Subscriber, destination_of};
+use super::subscriber::{Subscriber, parse_destination};
 use super::{PendingReceipt, Session};
 use crate::driver::rpc::SubscriptionOptions;
 use crate::message::Message;
@@ -11,7 +11,7 @@ use crate::session::connection::NewQueue;
 use crate::session::publisher::Progress;
 use crate::session::receiver::Allowance;
 use crate::stomp::codec::Frame;
-use crate::stomp::destination::{Destination, TEMPORARY};
+use crate::stomp::destination::{Destination, TEMP_QUEUE_PREFIX};
 use crate::stomp::error::{Error, error};
 use crate::stomp::headers::{arguments_of, properties_of};
 use crate::stomp::limits::DECLARED_MAX;
@@ -21,17 +21,22 @@ impl Session {
     /// checked before.
     fn is_declared(&self, name: &str, frame: &Frame<'_>) -> Result<bool, Error> {
         Ok(self.connection.has_queue(name)
-            && (self.declared.contains(name) || arguments_of(frame)?.table().encoded().is_empty()))
+            && (self.declared_queues.contains(name)
+                || arguments_of(frame)?.table().encoded().is_empty()))
     }
 
-    /// Declares a queue with the flags and arguments of a frame, unless that is not needed.
-    pub(super) async fn declare(&mut self, name: &str, frame: &Frame<'_>) -> Result<(), Error> {
+    /// Declares a queue with the flags and arguments in the headers of a STOMP frame. Does nothing if the queue exists and those arguments need no check.
+    pub(super) async fn declare_queue_if_needed(
+        &mut self,
+        name: &str,
+        frame: &Frame<'_>,
+    ) -> Result<(), Error> {
         if self.is_declared(name, frame)? {
             return Ok(());
         }
 
         let arguments = arguments_of(frame)?;
-        let flag = |name| frame.flag(name);
+        let flag = |name| frame.bool_header(name);
         let is_durable = flag("durable") != Some(false);
         let is_exclusive = flag("exclusive") == Some(true);
         let is_auto_delete = flag("auto-delete") == Some(true);
@@ -44,24 +49,25 @@ impl Session {
                 arguments: arguments.table(),
             })
             .await?;
-        if self.declared.len() >= DECLARED_MAX {
-            self.declared.clear();
+        // The set only saves repeated declarations, so it can be forgotten at any time.
+        if self.declared_queues.len() >= DECLARED_MAX {
+            self.declared_queues.clear();
         }
 
-        self.declared.insert(name.to_owned());
+        self.declared_queues.insert(name.to_owned());
         Ok(())
     }
 
     /// The temporary destination in the frame's `reply-to`, if it has no queue yet.
     fn missing_reply_queue<'a>(&self, frame: &'a Frame<'_>) -> Option<&'a str> {
-        frame
-            .get("reply-to")
-            .filter(|it| it.starts_with(TEMPORARY) && !self.reply_queues.contains_key(*it))
+        frame.get("reply-to").filter(|reply_to| {
+            reply_to.starts_with(TEMP_QUEUE_PREFIX) && !self.reply_queues.contains_key(*reply_to)
+        })
     }
 
-    /// Whether [`Session::prepare`] has nothing to do.
-    pub(super) fn is_prepared(&self, frame: &Frame<'_>) -> Result<bool, Error> {
-        let has_queue = if let Destination::Queue(name) = destination_of(frame)? {
+    /// Whether all queues that a SEND needs exist already: its destination, and a reply queue for a temporary `reply-to`.
+    pub(super) fn has_queues_for_send(&self, frame: &Frame<'_>) -> Result<bool, Error> {
+        let has_queue = if let Destination::Queue(name) = parse_destination(frame)? {
             self.is_declared(&name, frame)?
         } else {
             true
@@ -70,9 +76,9 @@ impl Session {
     }
 
     /// Declares the queues that a SEND needs: its destination, and a subscribed reply queue for a temporary `reply-to`.
-    pub(super) async fn prepare(&mut self, frame: &Frame<'_>) -> Result<(), Error> {
-        if let Destination::Queue(name) = destination_of(frame)? {
-            self.declare(&name, frame).await?;
+    pub(super) async fn declare_queues_for_send(&mut self, frame: &Frame<'_>) -> Result<(), Error> {
+        if let Destination::Queue(name) = parse_destination(frame)? {
+            self.declare_queue_if_needed(&name, frame).await?;
         }
 
         let Some(destination) = self.missing_reply_queue(frame) else { return Ok(()) };
@@ -95,58 +101,64 @@ impl Session {
             .receiver
             .subscribe(&queue.declared.name.local, options, Allowance::Prefetch(0))
             .await?;
-        self.subscribers.insert(subscription, Subscriber::of_replies(destination));
+        self.subscribers.insert(subscription, Subscriber::for_replies(destination));
         self.reply_queues.insert(destination.to_owned(), queue.declared.name.local.clone());
         Ok(())
     }
 
-    pub(super) fn message_of<'a>(
+    /// Builds the AMQP message for a STOMP SEND to `destination`.
+    pub(super) fn build_message<'a>(
         &self,
         frame: &'a Frame<'_>,
         destination: &'a Destination,
     ) -> Result<Message<'a>, Error> {
-        let reply_queue = frame.get("reply-to").and_then(|it| self.reply_queues.get(it));
+        let reply_queue =
+            frame.get("reply-to").and_then(|reply_to| self.reply_queues.get(reply_to));
         let (exchange, key) = destination.route();
-        let properties = properties_of(frame, reply_queue.map(|it| &**it))?.into();
+        let properties = properties_of(frame, reply_queue.map(|queue| &**queue))?.into();
         Ok(Message { exchange, key, properties, body: frame.body, ..Message::default() })
     }
 
-    pub(super) fn send(&mut self, frame: &Frame<'_>) -> Result<(), Error> {
-        let destination = destination_of(frame)?;
-        self.publisher.publish(&self.message_of(frame, &destination)?)?;
+    pub(super) fn publish(&mut self, frame: &Frame<'_>) -> Result<(), Error> {
+        let destination = parse_destination(frame)?;
+        self.publisher.publish(&self.build_message(frame, &destination)?)?;
         Ok(())
     }
 
-    /// Ready once all messages are stored.
+    /// Stores the sent messages, and sends each receipt once the messages before it are stored. Ready once all are stored. A rejected message fails the session, with the receipt id of its frame.
     pub(super) fn poll_stored(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
-        while let Poll::Ready(Progress { through, refused, error: cause }) =
-            self.publisher.poll(context)
+        while let Poll::Ready(Progress {
+            through: last_sequence,
+            refused: rejected,
+            error: cause,
+        }) = self.publisher.poll(context)
         {
-            let first_refused = refused.first().copied();
+            let first_rejected = rejected.first().copied();
             let is_due = |receipt: &mut PendingReceipt| {
-                receipt.after <= through && first_refused.is_none_or(|first| receipt.after < first)
+                receipt.after_sequence <= last_sequence
+                    && first_rejected.is_none_or(|first| receipt.after_sequence < first)
             };
             while let Some(receipt) = self.receipts.pop_front_if(is_due) {
                 self.send_receipt(&receipt.id);
             }
-            if let Some(number) = first_refused {
+            if let Some(sequence) = first_rejected {
                 let failure = cause.map_or_else(
                     || error("precondition_failed", "The queue is full."),
                     Error::from,
                 );
                 let receipt = std::mem::take(&mut self.receipts)
                     .pop_front()
-                    .filter(|receipt| receipt.after == number)
+                    .filter(|receipt| receipt.after_sequence == sequence)
                     .map(|receipt| receipt.id);
                 return Poll::Ready(Err(Error { receipt, ..failure }));
             }
         }
-        self.load.set(self.publisher.bytes());
+        self.publisher_memory.set(self.publisher.bytes());
         if self.publisher.is_idle() { Poll::Ready(Ok(())) } else { Poll::Pending }
     }
 
-    /// Waits until all messages are stored, or wait for room on a disk.
-    pub(super) async fn store_unless_held(&mut self) -> Result<(), Error> {
+    /// Waits until all sent messages are stored, or until they have to wait for free disk space.
+    pub(super) async fn flush_unless_disk_full(&mut self) -> Result<(), Error> {
         poll_fn(|context| match self.poll_stored(context) {
             Poll::Pending if self.publisher.is_held() => Poll::Ready(Ok(())),
             other => other,
@@ -154,7 +166,7 @@ impl Session {
         .await
     }
 
-    pub(super) async fn store_all(&mut self) -> Result<(), Error> {
+    pub(super) async fn flush_messages(&mut self) -> Result<(), Error> {
         poll_fn(|context| self.poll_stored(context)).await
     }
 }

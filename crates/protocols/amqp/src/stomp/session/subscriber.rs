@@ -10,25 +10,31 @@ pub(super) struct Subscriber {
     /// Its id, or else its destination.
     pub(super) name: String,
     pub(super) has_id: bool,
-    pub(super) acks: Acks,
+    pub(super) ack_mode: AckMode,
     /// The queue of a durable subscription.
-    pub(super) durable: Option<Arc<str>>,
+    pub(super) durable_queue: Option<Arc<str>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Acks {
-    None,
+pub(super) enum AckMode {
+    Auto,
     Cumulative,
     Individual,
 }
 
 impl Subscriber {
-    pub(super) fn of_replies(destination: &str) -> Subscriber {
-        Subscriber { name: destination.to_owned(), has_id: true, acks: Acks::None, durable: None }
+    pub(super) fn for_replies(destination: &str) -> Subscriber {
+        Subscriber {
+            name: destination.to_owned(),
+            has_id: true,
+            ack_mode: AckMode::Auto,
+            durable_queue: None,
+        }
     }
 }
 
-pub(super) fn destination_of(frame: &Frame<'_>) -> Result<Destination, Error> {
+/// Parses the `destination` header of a frame. Fails if it is missing.
+pub(super) fn parse_destination(frame: &Frame<'_>) -> Result<Destination, Error> {
     let missing = || {
         error(
             "Missing destination",

@@ -8,9 +8,9 @@ use broker::topology::Target;
 use fields::Table;
 
 use super::Session;
-use super::subscriber::{Acks, Subscriber, destination_of};
+use super::subscriber::{AckMode, Subscriber, parse_destination};
 use crate::driver::rpc::{Outcome, StreamStart, SubscriptionOptions};
-use crate::session::connection::NewQueue;
+use crate::session::connection::{BindingChange, DeleteConditions, NewQueue};
 use crate::session::receiver::{Allowance, Delivery, Event, Settlement};
 use crate::stomp::codec::{Frame, Version, Writer};
 use crate::stomp::destination::{self, Destination};
@@ -18,18 +18,18 @@ use crate::stomp::error::{Error, error, require};
 use crate::stomp::headers::{arguments_of, put_properties};
 
 fn is_durable(frame: &Frame<'_>) -> bool {
-    frame.flag("durable").or(frame.flag("persistent")) == Some(true)
+    frame.bool_header("durable").or(frame.bool_header("persistent")) == Some(true)
 }
 
-/// The queue of a durable subscription. Every connection finds it by the same id and destination.
-fn durable_name(id: &str, exchange: &str, key: &str) -> String {
+/// Derives the queue name of a durable subscription. Every connection finds it by the same id and destination.
+fn durable_queue_name(id: &str, exchange: &str, key: &str) -> String {
     let digest = Hash::Sha256
         .sign(&Secret::new(id), format!("{}:{exchange}{key}", exchange.len()).as_bytes());
     format!("stomp-subscription-{}", hex::encode(&digest.expose()[..16]))
 }
 
-/// Reads `x-stream-offset`.
-fn stream_start(frame: &Frame<'_>) -> Result<Option<StreamStart>, Error> {
+/// Parses the header `x-stream-offset`, which says where a consumer of a stream queue begins. `None` if it is absent.
+fn parse_stream_offset(frame: &Frame<'_>) -> Result<Option<StreamStart>, Error> {
     let Some(text) = frame.get("x-stream-offset") else { return Ok(None) };
     let start = match text.split_once('=') {
         Some(("offset", offset)) => offset.parse().ok().map(StreamStart::Offset),
@@ -37,7 +37,7 @@ fn stream_start(frame: &Frame<'_>) -> Result<Option<StreamStart>, Error> {
             .parse()
             .ok()
             .map(|seconds: i64| StreamStart::Time(seconds.saturating_mul(1_000))),
-        _ => StreamStart::named(text),
+        _ => StreamStart::parse(text),
     };
     start.map(Some).ok_or_else(|| {
         error(
@@ -50,20 +50,20 @@ fn stream_start(frame: &Frame<'_>) -> Result<Option<StreamStart>, Error> {
 impl Session {
     /// Handles `SUBSCRIBE`: declares and binds a queue if the destination calls for that, and starts to consume from it.
     pub(super) async fn subscribe(&mut self, frame: &Frame<'_>) -> Result<(), Error> {
-        let destination = destination_of(frame)?;
+        let destination = parse_destination(frame)?;
         let id = frame.get("id");
         let name = id.or(frame.get("destination")).unwrap_or_default();
-        let is_new = self.subscribers.values().all(|it| it.name != name);
+        let is_new = self.subscribers.values().all(|subscriber| subscriber.name != name);
         require(
             is_new,
             "Duplicated subscription identifier",
             format_args!("A subscription identified by '{name:.100}' already exists."),
         )?;
 
-        let acks = match frame.get("ack") {
-            None | Some("auto") => Acks::None,
-            Some("client") => Acks::Cumulative,
-            Some("client-individual") => Acks::Individual,
+        let ack_mode = match frame.get("ack") {
+            None | Some("auto") => AckMode::Auto,
+            Some("client") => AckMode::Cumulative,
+            Some("client-individual") => AckMode::Individual,
             Some(_) => {
                 return Err(error("Invalid header", "'ack' is auto, client or client-individual."));
             }
@@ -71,36 +71,41 @@ impl Session {
 
         let options = SubscriptionOptions {
             tag: name.chars().take(255).collect(),
-            priority: frame.number("x-priority")?.unwrap_or(0),
-            is_settled: acks == Acks::None,
-            start: stream_start(frame)?,
+            priority: frame.number_header("x-priority")?.unwrap_or(0),
+            is_settled: ack_mode == AckMode::Auto,
+            start: parse_stream_offset(frame)?,
             ..SubscriptionOptions::default()
         };
 
-        let allowance = Allowance::Prefetch(frame.number("prefetch-count")?.unwrap_or(0));
+        let flow_control = Allowance::Prefetch(frame.number_header("prefetch-count")?.unwrap_or(0));
         let queue: Arc<str> = match &destination {
             Destination::Queue(queue) => {
-                self.declare(queue, frame).await.map(|()| queue.as_str().into())?
+                self.declare_queue_if_needed(queue, frame).await.map(|()| queue.as_str().into())?
             }
-            Destination::Existing(queue) => queue.as_str().into(),
+            Destination::ExistingQueue(queue) => queue.as_str().into(),
             Destination::Exchange(..) => {
                 let (exchange, key) = destination.route();
-                self.bind(frame, exchange, key).await?
+                self.declare_and_bind_queue(frame, exchange, key).await?
             }
         };
 
-        let subscription = self.receiver.subscribe(&queue, options, allowance).await?;
+        let subscription = self.receiver.subscribe(&queue, options, flow_control).await?;
         let is_to_exchange = matches!(destination, Destination::Exchange(..));
-        let durable = (is_durable(frame) && is_to_exchange).then_some(queue);
+        let durable_queue = (is_durable(frame) && is_to_exchange).then_some(queue);
         self.subscribers.insert(
             subscription,
-            Subscriber { name: name.to_owned(), has_id: id.is_some(), acks, durable },
+            Subscriber { name: name.to_owned(), has_id: id.is_some(), ack_mode, durable_queue },
         );
         Ok(())
     }
 
-    /// Declares and binds the queue of a subscription to an exchange.
-    async fn bind(&self, frame: &Frame<'_>, exchange: &str, key: &str) -> Result<Arc<str>, Error> {
+    /// Declares the queue of a STOMP subscription to an exchange, binds it with `key`, and returns its name. Without `x-queue-name` or a durable id, the queue is a server-named exclusive one.
+    async fn declare_and_bind_queue(
+        &self,
+        frame: &Frame<'_>,
+        exchange: &str,
+        key: &str,
+    ) -> Result<Arc<str>, Error> {
         let is_durable = is_durable(frame);
         let arguments = arguments_of(frame)?;
         require(
@@ -108,16 +113,17 @@ impl Session {
             "Missing Header",
             "Header 'id' is required for durable subscriptions.",
         )?;
+        // Fails before a queue is declared for an exchange that is missing or denied.
         self.connection.exchange(exchange, broker::access::Action::Read)?;
 
         let derived_name = if is_durable {
-            frame.get("id").map(|id| durable_name(id, exchange, key))
+            frame.get("id").map(|id| durable_queue_name(id, exchange, key))
         } else {
             None
         };
         let name = frame.get("x-queue-name").or(derived_name.as_deref()).unwrap_or_default();
-        let is_exclusive = name.is_empty() || frame.flag("exclusive") == Some(true);
-        let is_auto_delete = frame.flag("auto-delete").unwrap_or(!is_durable);
+        let is_exclusive = name.is_empty() || frame.bool_header("exclusive") == Some(true);
+        let is_auto_delete = frame.bool_header("auto-delete").unwrap_or(!is_durable);
         let (queue, _) = self
             .connection
             .declare_queue(NewQueue {
@@ -130,9 +136,14 @@ impl Session {
             .await?;
 
         let name = &queue.declared.name.local;
-        let is_wanted = true;
         self.connection
-            .set_binding(exchange, key, Target::Queue(name.clone()), Table::default(), is_wanted)
+            .set_binding(
+                exchange,
+                key,
+                Target::Queue(name.clone()),
+                Table::default(),
+                BindingChange::Bind,
+            )
             .await?;
         Ok(name.clone())
     }
@@ -147,60 +158,62 @@ impl Session {
             )
         })?;
 
-        let found = self.subscribers.extract_if(.., |_, it| it.name == name).next();
-        let (subscription, subscriber) = found.ok_or_else(|| {
+        let removed =
+            self.subscribers.extract_if(.., |_, subscriber| subscriber.name == name).next();
+        let (subscription, subscriber) = removed.ok_or_else(|| {
             error("No subscription found", format_args!("Subscription '{name:.100}' not found."))
         })?;
         self.reply_queues.remove(name);
         self.receiver.cancel(subscription).await?;
-        if subscriber.acks == Acks::Cumulative {
-            self.ended.push(subscription);
+        // The client may still acknowledge its messages, and that has to stay cumulative.
+        if subscriber.ack_mode == AckMode::Cumulative {
+            self.ended_subscriptions.push(subscription);
         }
 
-        // Each look scans all open messages, so a long list is pruned only when its length is a power of two.
-        if self.ended.len().is_power_of_two() {
-            self.ended.retain(|it| !self.receiver.tags_of(*it).is_empty());
+        // Each check scans all open messages, so a long list is pruned only when its length is a power of two.
+        if self.ended_subscriptions.len().is_power_of_two() {
+            self.ended_subscriptions.retain(|ended| !self.receiver.tags_of(*ended).is_empty());
         }
-        if let Some(queue) = subscriber.durable
+        if let Some(queue) = subscriber.durable_queue
             && is_durable(frame)
         {
-            let if_unused = false;
-            let if_empty = false;
-            self.connection.delete_queue(&queue, if_unused, if_empty).await?;
+            self.connection.delete_queue_with(&queue, DeleteConditions::NONE).await?;
         }
         Ok(())
     }
 
-    /// Translates an ACK or a NACK to a settlement. It has no effect on a message that is settled already.
-    pub(super) fn settlement_of(&self, frame: &Frame<'_>) -> Result<Settlement, Error> {
-        let (usual, other) =
+    /// Translates a STOMP ACK or NACK to a settlement. With `ack:client` it covers all earlier messages of the subscription too. It has no effect on a message that is settled already.
+    pub(super) fn parse_settlement(&self, frame: &Frame<'_>) -> Result<Settlement, Error> {
+        // STOMP 1.2 has renamed the header. The other name is accepted too.
+        let (id_header, fallback_header) =
             if self.version == Version::V12 { ("id", "message-id") } else { ("message-id", "id") };
-        let id = frame.get(usual).or(frame.get(other));
+        let id = frame.get(id_header).or(frame.get(fallback_header));
         let id = id.ok_or_else(|| {
             error(
                 "Missing header",
-                format_args!("{} must include the '{usual}' header.", frame.command),
+                format_args!("{} must include the '{id_header}' header.", frame.command),
             )
         })?;
 
-        let tag = id.strip_prefix(&self.id_prefix).and_then(|it| it.parse().ok());
+        let tag = id.strip_prefix(&self.id_prefix).and_then(|digits| digits.parse().ok());
         let tag = tag.ok_or_else(|| {
             error(
                 "Invalid header",
-                format_args!("{} must include a valid '{usual}' header.", frame.command),
+                format_args!("{} must include a valid '{id_header}' header.", frame.command),
             )
         })?;
 
         let outcome = match frame.command {
             "ACK" => Outcome::Accept,
-            _ if frame.flag("requeue") == Some(false) => Outcome::Reject,
+            _ if frame.bool_header("requeue") == Some(false) => Outcome::Reject,
             _ => Outcome::Requeue,
         };
         let subscription = self.receiver.subscription_of(tag);
         let is_cumulative = subscription.is_some_and(|id| {
-            self.subscribers
-                .get(&id)
-                .map_or_else(|| self.ended.contains(&id), |it| it.acks == Acks::Cumulative)
+            self.subscribers.get(&id).map_or_else(
+                || self.ended_subscriptions.contains(&id),
+                |subscriber| subscriber.ack_mode == AckMode::Cumulative,
+            )
         });
         Ok(Settlement {
             tags: if is_cumulative { 0 } else { tag }..=tag,
@@ -209,9 +222,9 @@ impl Session {
         })
     }
 
-    /// Writes MESSAGE frames while the output has room. Fails if a subscription has ended, or an acknowledgement has timed out.
-    pub(super) fn deliver(&mut self, context: &mut Context<'_>) -> Result<(), Error> {
-        while self.outlet.has_room(context)
+    /// Writes MESSAGE frames while the output accepts more. Fails if a subscription has ended, or an acknowledgement has timed out.
+    pub(super) fn write_deliveries(&mut self, context: &mut Context<'_>) -> Result<(), Error> {
+        while self.writer.has_room(context)
             && let Poll::Ready(event) = self.receiver.poll(context)
         {
             match event {
@@ -233,8 +246,8 @@ impl Session {
     fn send_message(&self, subscriber: &Subscriber, delivery: &Delivery) {
         let message = delivery.message();
         let id = format!("{}{}", self.id_prefix, delivery.tag);
-        let queue = delivery.queue.as_ref().map_or(message.key, |it| &it.declared.name.local);
-        self.outlet.write(|output| {
+        let queue = delivery.queue.as_ref().map_or(message.key, |queue| &queue.declared.name.local);
+        self.writer.write(|output| {
             let mut frame = Writer::new(output, self.version, "MESSAGE");
             if subscriber.has_id {
                 frame.header("subscription", &subscriber.name);
@@ -243,11 +256,11 @@ impl Session {
             frame
                 .header(
                     "destination",
-                    &destination::of_message(message.exchange, message.key, queue),
+                    &destination::for_delivery(message.exchange, message.key, queue),
                 )
                 .header("message-id", &id);
             frame.header("redelivered", if delivery.is_redelivered() { "true" } else { "false" });
-            if subscriber.acks != Acks::None && self.version == Version::V12 {
+            if subscriber.ack_mode != AckMode::Auto && self.version == Version::V12 {
                 frame.header("ack", &id);
             }
 
@@ -260,7 +273,7 @@ impl Session {
             }
 
             put_properties(&mut frame, &message.parsed());
-            frame.body(message.body, delivery.bytes());
+            frame.end_with_body(message.body, delivery.bytes());
         });
         self.receiver.note_written();
     }

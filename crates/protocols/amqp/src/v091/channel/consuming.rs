@@ -8,38 +8,42 @@ use broker::topology::QueueType;
 use fields::{Properties, Table, TableBuilder, Value};
 
 use super::Channel;
-use super::mode::Mode;
+use super::mode::ChannelMode;
 use crate::driver::rpc::{Outcome, SubscriptionOptions};
 use crate::message::Message;
 use crate::naming::REPLY_QUEUE;
 use crate::session::receiver::{Allowance, Delivery, Event, Settlement, Subscription};
-use crate::v091::codec::{Field, Id, Method, header_frame_bytes, put_content, put_method};
+use crate::v091::codec::{Field, Method, MethodId, header_frame_bytes, put_content, put_method};
 use crate::v091::exception::{Code, Exception};
 
-const BASIC_CANCEL: Id = (60, 30);
-const BASIC_DELIVER: Id = (60, 60);
-const BASIC_GET_OK: Id = (60, 71);
-const BASIC_GET_EMPTY: Id = (60, 72);
+const BASIC_CANCEL: MethodId = (60, 30);
+const BASIC_DELIVER: MethodId = (60, 60);
+const BASIC_GET_OK: MethodId = (60, 71);
+const BASIC_GET_EMPTY: MethodId = (60, 72);
 
 impl Channel {
-    /// Performs `basic.qos`, `consume`, `cancel`, `get` or `recover`. `answer` is `None` with `no-wait`.
-    pub(super) async fn consume(
+    /// Performs `basic.qos`, `consume`, `cancel`, `get` or `recover`. `response_id` is `None` with `no-wait`.
+    pub(super) async fn handle_consumer_method(
         &mut self,
         method: Method<'_>,
-        answer: Option<Id>,
+        response_id: Option<MethodId>,
     ) -> Result<(), Exception> {
         match method {
             Method::Qos { size, count, is_global } => {
                 Code::NOT_IMPLEMENTED
-                    .unless(size == 0, format_args!("prefetch_size!=0 ({size})"))?;
-                self.set_prefetch(count, is_global);
-                self.show_settings();
-                self.answer(answer, &[]);
+                    .ensure(size == 0, format_args!("prefetch_size!=0 ({size})"))?;
+                if is_global {
+                    self.receiver.share_prefetch(count.into());
+                } else {
+                    self.set_consumer_prefetch(count);
+                }
+                self.update_probe();
+                self.respond(response_id, &[]);
             }
             Method::Consume { queue, tag, no_ack, is_exclusive, arguments } => {
                 let tag = if tag.is_empty() { self.generate_tag() } else { tag.to_owned() };
-                Code::NOT_ALLOWED.unless(
-                    !self.consumers_by_tag.contains_key(&*tag),
+                Code::NOT_ALLOWED.ensure(
+                    !self.subscriptions_by_tag.contains_key(&*tag),
                     format_args!("attempt to reuse consumer tag '{tag}'"),
                 )?;
 
@@ -49,37 +53,38 @@ impl Channel {
                     is_settled: no_ack,
                     ..SubscriptionOptions::default()
                 };
-                let id = self.subscribe(&self.queue_named(queue)?, options, arguments).await?;
-                self.answer(answer, &[Field::Text(&tag)]);
+                let id =
+                    self.subscribe(&self.resolve_queue_name(queue)?, options, arguments).await?;
+                self.respond(response_id, &[Field::ShortString(&tag)]);
                 let tag = Arc::<str>::from(tag);
-                self.consumers_by_tag.insert(tag.clone(), id);
-                self.consumers.insert(id, tag);
+                self.subscriptions_by_tag.insert(tag.clone(), id);
+                self.tags_by_subscription.insert(id, tag);
             }
             Method::Cancel { tag } => {
-                if let Some(id) = self.consumers_by_tag.remove(tag) {
-                    self.consumers.remove(&id);
-                    self.replies.take_if(|(consumer, _)| *consumer == id);
+                if let Some(id) = self.subscriptions_by_tag.remove(tag) {
+                    self.tags_by_subscription.remove(&id);
+                    self.reply_consumer.take_if(|(consumer, _)| *consumer == id);
                     self.receiver.cancel(id).await?;
                 }
-                self.answer(answer, &[Field::Text(tag)]);
+                self.respond(response_id, &[Field::ShortString(tag)]);
             }
             Method::Get { queue, no_ack } => {
-                let queue = self.queue_named(queue)?;
-                self.refuse_stream(&queue, "basic.get")?;
+                let queue = self.resolve_queue_name(queue)?;
+                self.reject_for_stream_queue(&queue, "basic.get")?;
                 match self.receiver.get(&queue, no_ack).await? {
-                    Some((delivery, ready)) => self.send_delivery(
+                    Some((delivery, ready_count)) => self.send_delivery(
                         &delivery,
                         BASIC_GET_OK,
                         None,
-                        Some(Field::count(ready.max(0))),
+                        Some(Field::count(ready_count.max(0))),
                     ),
-                    None => self.send(BASIC_GET_EMPTY, &[Field::Text("")]),
+                    None => self.send_method(BASIC_GET_EMPTY, &[Field::ShortString("")]),
                 }
             }
             Method::Recover { requeues } => {
-                Code::NOT_IMPLEMENTED.unless(requeues, "requeue=false")?;
+                Code::NOT_IMPLEMENTED.ensure(requeues, "requeue=false")?;
                 self.recover();
-                self.answer(answer, &[]);
+                self.respond(response_id, &[]);
             }
             _ => {}
         }
@@ -91,36 +96,35 @@ impl Channel {
         format!("amq.ctag-{}", broker::security::random_text(env))
     }
 
-    /// Requeues all messages but those that the open transaction has settled.
+    /// Handles `basic.recover`: requeues all unsettled messages but those that the open transaction has settled.
     fn recover(&mut self) {
-        let mut settled = match &self.mode {
-            Mode::Transactions(it) => Vec::from_iter(it.settlements.iter().map(|it| &it.tags)),
+        let mut settled_ranges = match &self.mode {
+            ChannelMode::Transactions(transaction) => {
+                Vec::from_iter(transaction.settlements.iter().map(|settlement| &settlement.tags))
+            }
             _ => Vec::new(),
         };
-        settled.sort_unstable_by_key(|it| it.start());
+        settled_ranges.sort_unstable_by_key(|tags| tags.start());
 
-        let mut next = 1;
-        for tags in settled {
-            self.receiver.settle(next..=tags.start().saturating_sub(1), Outcome::Requeue, None);
-            next = next.max(tags.end() + 1);
+        let mut next_tag = 1;
+        for tags in settled_ranges {
+            self.receiver.settle(next_tag..=tags.start().saturating_sub(1), Outcome::Requeue, None);
+            next_tag = next_tag.max(tags.end() + 1);
         }
-        self.receiver.settle(next..=u64::MAX, Outcome::Requeue, None);
+        self.receiver.settle(next_tag..=u64::MAX, Outcome::Requeue, None);
     }
 
-    /// Applies `basic.qos`: to the whole channel if `is_global`, and otherwise to each new consumer.
-    fn set_prefetch(&mut self, count: u16, is_global: bool) {
-        if is_global {
-            return self.receiver.share_prefetch(count.into());
-        }
+    /// Sets the prefetch count for new consumers, and for running ones if the client relies on that.
+    fn set_consumer_prefetch(&mut self, count: u16) {
         self.prefetch = count;
         if self.setup.changes_prefetch {
-            for id in self.consumers.keys() {
-                self.receiver.allow(*id, Allowance::Prefetch(count.into()), false);
+            for id in self.tags_by_subscription.keys() {
+                self.receiver.set_flow_control(*id, Allowance::Prefetch(count.into()));
             }
         }
     }
 
-    /// Subscribes to a queue or to direct replies, with the arguments of `basic.consume`.
+    /// Subscribes to a queue, or to RabbitMQ's direct replies, with the arguments of `basic.consume`.
     async fn subscribe(
         &mut self,
         queue: &str,
@@ -129,17 +133,17 @@ impl Channel {
     ) -> Result<Subscription, Exception> {
         if queue == REPLY_QUEUE {
             Code::PRECONDITION_FAILED
-                .unless(self.replies.is_none(), "reply consumer already set")?;
+                .ensure(self.reply_consumer.is_none(), "reply consumer already set")?;
             Code::PRECONDITION_FAILED
-                .unless(options.is_settled, "reply consumer cannot acknowledge")?;
+                .ensure(options.is_settled, "reply consumer cannot acknowledge")?;
             let (id, address) = self.receiver.subscribe_to_replies()?;
-            self.replies = Some((id, address));
+            self.reply_consumer = Some((id, address));
             return Ok(id);
         }
 
         let invalid = || {
             Code::PRECONDITION_FAILED
-                .because(format_args!("invalid arg 'x-priority' for queue '{queue}'"))
+                .exception(format_args!("invalid arg 'x-priority' for queue '{queue}'"))
         };
         let priority =
             arguments.get("x-priority").map_or(Some(0), Value::as_integer).ok_or_else(invalid)?;
@@ -154,8 +158,8 @@ impl Channel {
             .await?)
     }
 
-    /// Takes `basic.ack`, `reject` or `nack`. In a transaction, the settlement waits for the commit.
-    pub(super) fn settle(&mut self, method: &Method<'_>) -> Result<(), Exception> {
+    /// Handles `basic.ack`, `reject` or `nack`. In a transaction, the settlement waits for the commit.
+    pub(super) fn handle_settlement(&mut self, method: &Method<'_>) -> Result<(), Exception> {
         let (tag, is_multiple, outcome) = match *method {
             Method::Ack { tag, is_multiple } => (tag, is_multiple, Outcome::Accept),
             Method::Nack { tag, is_multiple, requeues } => {
@@ -164,10 +168,11 @@ impl Channel {
             _ => return Ok(()),
         };
 
+        // Tag 0 with `multiple` means all outstanding deliveries.
         let is_all = is_multiple && tag == 0;
-        let is_settled = matches!(&self.mode, Mode::Transactions(it) if it.has_settled(tag));
-        Code::PRECONDITION_FAILED.unless(
-            is_all || (self.receiver.holds(tag) && !is_settled),
+        let is_settled_in_transaction = matches!(&self.mode, ChannelMode::Transactions(transaction) if transaction.has_settled(tag));
+        Code::PRECONDITION_FAILED.ensure(
+            is_all || (self.receiver.holds(tag) && !is_settled_in_transaction),
             format_args!("unknown delivery tag {tag}"),
         )?;
 
@@ -175,30 +180,36 @@ impl Channel {
         let last = if is_all { self.receiver.last_tag() } else { tag };
         let tags = first..=last;
         match &mut self.mode {
-            Mode::Transactions(transaction) => {
-                transaction.settle(Settlement { tags, outcome, only: None })?;
+            ChannelMode::Transactions(transaction) => {
+                transaction.add_settlement(Settlement { tags, outcome, only: None })?;
             }
             _ => self.receiver.settle(tags, outcome, None),
         }
         Ok(())
     }
 
-    /// Writes deliveries and consumer cancellations while the output has room.
-    pub(super) fn deliver(&mut self, context: &mut Context<'_>) -> Result<(), Exception> {
+    /// Writes deliveries and consumer cancellations while the output accepts more. Fails if an acknowledgement has timed out.
+    pub(super) fn write_deliveries(&mut self, context: &mut Context<'_>) -> Result<(), Exception> {
         while self.setup.outlet.has_room(context)
             && let Poll::Ready(event) = self.receiver.poll(context)
         {
             match event {
                 Event::Delivery(delivery) => {
-                    let tag = self.consumers.get(&delivery.subscription).map_or("", |it| it);
-                    self.send_delivery(&delivery, BASIC_DELIVER, Some(Field::Text(tag)), None);
+                    let tag =
+                        self.tags_by_subscription.get(&delivery.subscription).map_or("", |tag| tag);
+                    self.send_delivery(
+                        &delivery,
+                        BASIC_DELIVER,
+                        Some(Field::ShortString(tag)),
+                        None,
+                    );
                 }
                 Event::Ended(id, _) => {
-                    self.replies.take_if(|(consumer, _)| *consumer == id);
-                    let Some(tag) = self.consumers.remove(&id) else { continue };
-                    self.consumers_by_tag.remove(&tag);
+                    self.reply_consumer.take_if(|(consumer, _)| *consumer == id);
+                    let Some(tag) = self.tags_by_subscription.remove(&id) else { continue };
+                    self.subscriptions_by_tag.remove(&tag);
                     if self.setup.knows_cancel {
-                        self.send(BASIC_CANCEL, &[Field::Text(&tag), Field::Byte(1)]);
+                        self.send_method(BASIC_CANCEL, &[Field::ShortString(&tag), Field::Byte(1)]);
                     }
                 }
                 Event::Drained(_) => {}
@@ -207,48 +218,48 @@ impl Channel {
         Ok(self.receiver.poll_timers(context)?)
     }
 
-    /// Writes a message as `basic.deliver`, whose `first` field is the consumer tag, or as `basic.get-ok`,
-    /// whose `last` is the message count.
+    /// Writes a message as the method `id`: `basic.deliver`, which begins with `consumer_tag`, or `basic.get-ok`, which ends with `message_count`. Exactly one of the two is given.
     fn send_delivery(
         &self,
         delivery: &Delivery,
-        id: Id,
-        first: Option<Field<'_>>,
-        last: Option<Field<'_>>,
+        id: MethodId,
+        consumer_tag: Option<Field<'_>>,
+        message_count: Option<Field<'_>>,
     ) {
         let message = delivery.message();
-        let tag = Field::Tag(delivery.tag);
+        let tag = Field::LongLong(delivery.tag);
         let redelivered = Field::Byte(delivery.is_redelivered().into());
+        // The absent one of the two fields gets a placeholder, which is cut off below.
         let fields = [
-            first.unwrap_or(tag),
+            consumer_tag.unwrap_or(tag),
             tag,
             redelivered,
-            Field::Text(message.exchange),
-            Field::Text(message.key),
-            last.unwrap_or(tag),
+            Field::ShortString(message.exchange),
+            Field::ShortString(message.key),
+            message_count.unwrap_or(tag),
         ];
 
         let is_quorum =
-            delivery.queue.as_ref().is_some_and(|it| it.rules.kind == QueueType::Quorum);
+            delivery.queue.as_ref().is_some_and(|queue| queue.rules.kind == QueueType::Quorum);
         let mut properties = Cow::Borrowed(&*message.properties);
         if is_quorum && delivery.failures() > 0 {
-            properties = with_count(&message, delivery).into();
+            properties = with_delivery_count(&message, delivery).into();
         }
         // A client may close its connection because of a frame above the negotiated size.
         if message.has_derived_id && header_frame_bytes(&properties) > self.setup.frame_bytes_max {
-            properties = without_id(&properties).into();
+            properties = without_message_id(&properties).into();
         }
 
         self.setup.outlet.write(|output| {
             put_method(
                 output,
-                self.number,
+                self.channel_number,
                 id,
-                if first.is_some() { &fields[..5] } else { &fields[1..] },
+                if consumer_tag.is_some() { &fields[..5] } else { &fields[1..] },
             );
             put_content(
                 output,
-                self.number,
+                self.channel_number,
                 self.setup.frame_bytes_max,
                 &properties,
                 message.body,
@@ -259,16 +270,16 @@ impl Channel {
     }
 }
 
-/// The properties with `x-delivery-count`, by which quorum queues say how often a message came back.
-fn with_count(message: &Message<'_>, delivery: &Delivery) -> Vec<u8> {
+/// Encodes a message's properties with `x-delivery-count`, by which quorum queues say how often a message came back.
+fn with_delivery_count(message: &Message<'_>, delivery: &Delivery) -> Vec<u8> {
     const NAME: &[u8] = b"x-delivery-count";
     let properties = message.parsed();
-    let others = properties.headers.into_iter().flatten().filter(|(name, _)| *name != NAME);
+    let other_headers = properties.headers.into_iter().flatten().filter(|(name, _)| *name != NAME);
     let headers: TableBuilder =
-        others.chain([(NAME, Value::long(delivery.failures().into()))]).collect();
+        other_headers.chain([(NAME, Value::long(delivery.failures().into()))]).collect();
     Properties { headers: Some(headers.table()), ..properties }.encode()
 }
 
-fn without_id(properties: &[u8]) -> Vec<u8> {
+fn without_message_id(properties: &[u8]) -> Vec<u8> {
     Properties { message_id: None, ..Properties::parse(properties).unwrap_or_default() }.encode()
 }

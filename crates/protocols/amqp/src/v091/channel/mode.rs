@@ -8,13 +8,12 @@ use listeners::Reservation;
 use crate::session::receiver::Settlement;
 use crate::v091::exception::{Code, Exception};
 
-pub(super) enum Mode {
+pub(super) enum ChannelMode {
     Plain,
-    /// Publisher confirms are on. `base` is the publisher's number of the last message before that, and `confirmed` that of the last
-    /// confirmed one.
+    /// Publisher confirms are on. `base_sequence` is the publisher's sequence number of the last message before that, and `confirmed_sequence` that of the last confirmed one.
     Confirms {
-        base: u64,
-        confirmed: u64,
+        base_sequence: u64,
+        confirmed_sequence: u64,
     },
     Transactions(Box<Transaction>),
 }
@@ -26,7 +25,7 @@ pub(super) struct Transaction {
     pub(super) memory: Reservation,
     /// The settlements cover all tags up to this one, and those in the set.
     settled_through: u64,
-    settled: BTreeSet<u64>,
+    settled_tags: BTreeSet<u64>,
 }
 
 impl Transaction {
@@ -36,27 +35,28 @@ impl Transaction {
             settlements: Vec::new(),
             memory,
             settled_through: 0,
-            settled: BTreeSet::new(),
+            settled_tags: BTreeSet::new(),
         }
     }
 
     pub(super) fn has_settled(&self, tag: u64) -> bool {
-        tag <= self.settled_through || self.settled.contains(&tag)
+        tag <= self.settled_through || self.settled_tags.contains(&tag)
     }
 
-    /// Adds a settlement of one tag, or of all tags from 0 on.
-    pub(super) fn settle(&mut self, settlement: Settlement) -> Result<(), Exception> {
-        self.grow(0)?;
+    /// Adds a settlement of one delivery tag, or of all tags from 0 on, to the transaction.
+    pub(super) fn add_settlement(&mut self, settlement: Settlement) -> Result<(), Exception> {
+        // A settlement has no payload, but the reservation counts an overhead for each entry.
+        self.reserve_memory(0)?;
         match *settlement.tags.start() {
             0 => self.settled_through = self.settled_through.max(*settlement.tags.end()),
-            tag => _ = self.settled.insert(tag),
+            tag => _ = self.settled_tags.insert(tag),
         }
         self.settlements.push(settlement);
         Ok(())
     }
 
-    pub(super) fn grow(&mut self, bytes: usize) -> Result<(), Exception> {
-        Code::PRECONDITION_FAILED.limit(
+    pub(super) fn reserve_memory(&mut self, bytes: usize) -> Result<(), Exception> {
+        Code::PRECONDITION_FAILED.ensure_within_limit(
             self.memory.grow(bytes),
             "the transaction needs more memory than the node has for it",
         )

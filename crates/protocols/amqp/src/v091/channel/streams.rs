@@ -1,4 +1,4 @@
-//! What a stream queue demands of its consumers, and the methods that it refuses. The texts are RabbitMQ's.
+//! What a stream queue demands of its consumers, and the methods that it rejects. The texts are RabbitMQ's.
 
 use broker::access::Action;
 use broker::topology::Name;
@@ -8,40 +8,47 @@ use super::Channel;
 use crate::driver::rpc::{StreamFilter, StreamStart, SubscriptionOptions};
 use crate::v091::exception::{Code, Exception};
 
-const OFFSET: &str = "x-stream-offset";
-const FILTER: &str = "x-stream-filter";
+const OFFSET_ARGUMENT: &str = "x-stream-offset";
+const FILTER_ARGUMENT: &str = "x-stream-filter";
 
-/// Reads `x-stream-offset` from the arguments of a consumer of the queue `name`.
-fn start_in(arguments: Table<'_>, name: &Name) -> Result<Option<StreamStart>, Exception> {
-    let start = match arguments.get(OFFSET) {
+/// Parses `x-stream-offset` from the arguments of a consumer of the queue `name`. `None` if it is absent.
+fn parse_stream_offset(
+    arguments: Table<'_>,
+    name: &Name,
+) -> Result<Option<StreamStart>, Exception> {
+    let start = match arguments.get(OFFSET_ARGUMENT) {
         None => return Ok(None),
         Some(Value::Integer(offset, _)) => Some(StreamStart::Offset(offset)),
         Some(Value::Time(seconds)) => {
             Some(StreamStart::Time(seconds.saturating_mul(1_000).try_into().unwrap_or(i64::MAX)))
         }
-        Some(other) => other.as_text().and_then(StreamStart::named),
+        Some(other) => other.as_text().and_then(StreamStart::parse),
     };
-    Code::PRECONDITION_FAILED.unless(
+    Code::PRECONDITION_FAILED.ensure(
         start.is_some(),
-        format_args!("invalid arg '{OFFSET}' for queue {name}: it is first, last, next, an offset, a timestamp, or an age such as 1h"),
+        format_args!("invalid arg '{OFFSET_ARGUMENT}' for queue {name}: it is first, last, next, an offset, a timestamp, or an age such as 1h"),
     )?;
     Ok(start)
 }
 
 /// Reads the stream filter from the arguments of a consumer. `x-stream-filter` is one string, or a list of strings.
-fn filter_in(arguments: Table<'_>) -> Option<StreamFilter> {
-    let given = arguments.get(FILTER)?;
-    let texts = given.items().chain([given]).filter_map(Value::as_text);
+fn parse_stream_filter(arguments: Table<'_>) -> Option<StreamFilter> {
+    let filter = arguments.get(FILTER_ARGUMENT)?;
+    let texts = filter.items().chain([filter]).filter_map(Value::as_text);
     let values = Vec::from_iter(texts.map(str::to_owned));
     let matches_unfiltered = arguments.get("x-stream-match-unfiltered") == Some(Value::Bool(true));
     (!values.is_empty()).then_some(StreamFilter { values, matches_unfiltered })
 }
 
 impl Channel {
-    /// Fails for a stream queue, which does not have this method.
-    pub(super) fn refuse_stream(&self, name: &str, method: &str) -> Result<(), Exception> {
+    /// Fails if the queue `name` is a stream queue, which does not support `method`.
+    pub(super) fn reject_for_stream_queue(
+        &self,
+        name: &str,
+        method: &str,
+    ) -> Result<(), Exception> {
         let queue = self.setup.connection.queue(name, Action::Read)?;
-        Code::NOT_IMPLEMENTED.unless(
+        Code::NOT_IMPLEMENTED.ensure(
             !queue.rules.is_stream(),
             format_args!("{method} not supported by stream queues queue {}", queue.declared.name),
         )
@@ -57,33 +64,33 @@ impl Channel {
     ) -> Result<SubscriptionOptions, Exception> {
         let queue = self.setup.connection.queue(name, Action::Read)?;
         let name = &queue.declared.name;
-        let start = start_in(arguments, name)?;
+        let start = parse_stream_offset(arguments, name)?;
         if !queue.rules.is_stream() {
             return Ok(SubscriptionOptions { start, ..options });
         }
 
-        Code::PRECONDITION_FAILED.unless(
+        Code::PRECONDITION_FAILED.ensure(
             arguments.get("x-priority").is_none(),
             format_args!(
                 "invalid arg 'x-priority' for queue {name} of queue type rabbit_stream_queue"
             ),
         )?;
-        Code::PRECONDITION_FAILED.unless(
+        Code::PRECONDITION_FAILED.ensure(
             self.prefetch > 0,
             format_args!("consumer prefetch count is not set for stream queue {name}"),
         )?;
-        Code::NOT_IMPLEMENTED.unless(
+        Code::NOT_IMPLEMENTED.ensure(
             !options.is_settled,
             format_args!("automatic acknowledgement not supported by stream queue {name}"),
         )?;
-        Code::NOT_IMPLEMENTED.unless(
+        Code::NOT_IMPLEMENTED.ensure(
             self.receiver.shared_prefetch() == 0,
             format_args!("queue {name} does not support global qos"),
         )?;
 
         Ok(SubscriptionOptions {
             start,
-            stream_filter: filter_in(arguments),
+            stream_filter: parse_stream_filter(arguments),
             is_exclusive: false,
             ..options
         })

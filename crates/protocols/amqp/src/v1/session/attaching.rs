@@ -5,120 +5,128 @@ use std::sync::Arc;
 use broker::access::Action;
 use broker::security::random_text;
 
-use super::transfers::Service;
-use super::{Link, Role, Session, required};
+use super::transfers::BrokerEndpoint;
+use super::{FlowKind, Link, LinkRole, Session, required_field};
 use crate::driver::rpc::{StreamStart, SubscriptionOptions};
 use crate::limits::{LINK_CREDIT, LINKS_MAX};
-use crate::session::connection::NewQueue;
+use crate::session::connection::{DeleteConditions, NewQueue};
 use crate::session::receiver::Allowance;
 use crate::v1::address::Address;
-use crate::v1::failure::{Failure, INVALID_FIELD, NOT_FOUND, failure, require};
+use crate::v1::failure::{Failure, INVALID_FIELD, NOT_FOUND, amqp_error, require};
+use crate::v1::field_index::{attach, detach, terminus};
 use crate::v1::frames::{ATTACH, COORDINATOR, DETACH, SOURCE, TARGET};
 use crate::v1::management;
 use crate::v1::types::{NO_LOCAL, SELECTOR, Value};
 
-/// The indexes of fields in a source or a target.
-pub(super) const DURABLE: usize = 1;
-const DYNAMIC: usize = 4;
-const TARGET_CAPABILITIES: usize = 6;
-const DISTRIBUTION: usize = 6;
-const FILTERS: usize = 7;
-pub(super) const SOURCE_CAPABILITIES: usize = 10;
+/// The settle mode in which the sender settles each message when it sends it.
+const SENDER_SETTLED: u8 = 1;
 
-fn is_topic(capabilities: &Value<'_>) -> bool {
-    capabilities.has("topic") || capabilities.has("temporary-topic")
+fn has_topic_capability(capabilities: &Value<'_>) -> bool {
+    capabilities.contains_symbol("topic") || capabilities.contains_symbol("temporary-topic")
 }
 
-/// The value of a filter of a source.
-pub(super) fn filter<'a, 'b>(source: &'b Value<'a>, code: u64) -> Option<&'b Value<'a>> {
-    source.at(FILTERS).entries().find(|it| it[1].code() == Some(code)).map(|it| it[1].inner())
+/// Returns the value of the filter with the descriptor `code` in a link's source.
+pub(super) fn source_filter<'a, 'b>(source: &'b Value<'a>, code: u64) -> Option<&'b Value<'a>> {
+    source
+        .field(terminus::SOURCE_FILTERS)
+        .entries()
+        .find(|[_, value]| value.descriptor_code() == Some(code))
+        .map(|[_, value]| value.without_descriptor())
 }
 
-/// Reads RabbitMQ's filter for the start in a stream queue.
-fn stream_start(source: &Value<'_>) -> Result<Option<StreamStart>, Failure> {
-    let start = match source.at(FILTERS).get("rabbitmq:stream-offset-spec").inner() {
+/// Parses RabbitMQ's filter that says where a consumer of a stream queue begins. `None` if the source has none.
+fn parse_stream_offset(source: &Value<'_>) -> Result<Option<StreamStart>, Failure> {
+    let start = match source
+        .field(terminus::SOURCE_FILTERS)
+        .get("rabbitmq:stream-offset-spec")
+        .without_descriptor()
+    {
         Value::Null => return Ok(None),
         Value::Time(ms) => Some(StreamStart::Time(*ms)),
         other => {
-            other.number().map(StreamStart::Offset).or_else(|| StreamStart::named(other.text()?))
+            other.number().map(StreamStart::Offset).or_else(|| StreamStart::parse(other.text()?))
         }
     };
     start.map(Some).ok_or_else(|| {
-        failure(
+        amqp_error(
             INVALID_FIELD,
             "a stream offset is first, last, next, a number, a timestamp, or an age such as 1h",
         )
     })
 }
 
-/// The node's copy of a terminus. It has only the filters that are applied.
-fn echo<'a>(code: u64, terminus: &Value<'a>, address: Option<&'a str>) -> Value<'a> {
-    let mut fields: Vec<_> =
-        (0..=if code == SOURCE { SOURCE_CAPABILITIES } else { TARGET_CAPABILITIES })
-            .map(|it| terminus.at(it).clone())
-            .collect();
-    fields[0] = address.map_or(Value::Null, Value::Text);
-    fields[DYNAMIC + 1] = Value::Null;
+/// Builds the node's copy of a client's terminus (a link's source or target, as `code` says), for the response to `attach`. It has this `address`, and only the filters that the node applies.
+fn echo_terminus<'a>(code: u64, terminus: &Value<'a>, address: Option<&'a str>) -> Value<'a> {
+    let mut fields: Vec<_> = (0..=if code == SOURCE {
+        terminus::SOURCE_CAPABILITIES
+    } else {
+        terminus::TARGET_CAPABILITIES
+    })
+        .map(|index| terminus.field(index).clone())
+        .collect();
+    fields[terminus::ADDRESS] = address.map_or(Value::Null, Value::Text);
+    fields[terminus::DYNAMIC_NODE_PROPERTIES] = Value::Null;
 
     if code == SOURCE {
         let applied = terminus
-            .at(FILTERS)
+            .field(terminus::SOURCE_FILTERS)
             .entries()
-            .filter(|it| matches!(it[1].code(), Some(NO_LOCAL | SELECTOR)));
-        fields[FILTERS] = Some(Vec::from_iter(applied.flatten().cloned()))
-            .filter(|it| !it.is_empty())
+            .filter(|[_, value]| matches!(value.descriptor_code(), Some(NO_LOCAL | SELECTOR)));
+        fields[terminus::SOURCE_FILTERS] = Some(Vec::from_iter(applied.flatten().cloned()))
+            .filter(|entries| !entries.is_empty())
             .map_or(Value::Null, Value::Map);
     }
     Value::composite(code, fields)
 }
 
 impl Session {
-    /// Handles `attach`: sets the link up, and answers. A refused link is attached without a terminus and then detached, as the standard
-    /// demands.
-    pub(super) async fn attach(&mut self, frame: &Value<'_>) -> Result<(), Failure> {
-        let handle = required(frame, 1)?;
-        let receives = frame.at(2).is_true();
-        let source = frame.at(5);
-        let target = frame.at(6);
+    /// Handles AMQP 1.0's `attach`: sets the link up, and responds. A rejected link is attached without a terminus and then detached, as the standard demands.
+    pub(super) async fn handle_attach(&mut self, frame: &Value<'_>) -> Result<(), Failure> {
+        let handle = required_field(frame, attach::HANDLE)?;
+        let client_receives = frame.field(attach::IS_RECEIVER).is_true();
+        let source = frame.field(attach::SOURCE);
+        let target = frame.field(attach::TARGET);
         require(
             handle < LINKS_MAX && !self.links.contains_key(&handle),
             "amqp:session:handle-in-use",
             format_args!("handle {handle} is in use, or above the limit"),
         )?;
-        self.store_unless_held().await?;
+        // The session's earlier messages and settlements take effect first.
+        self.flush_unless_disk_full().await?;
         self.receiver.flush().await?;
 
         let mut link = Link::default();
-        let outcome = if receives {
+        let outcome = if client_receives {
             self.attach_source(frame, &mut link).await
         } else {
             self.attach_target(frame, &mut link).await
         };
-        let (address, refusal) = match outcome {
+        let (address, rejection) = match outcome {
             Ok(address) => (address, None),
-            Err(failure) => (None, Some(failure.unless_forced()?)),
+            Err(cause) => (None, Some(cause.propagate_if_fatal()?)),
         };
+        // A client that looks a durable subscription up sends no source, and gets this one: fully durable, and never expiring.
         let durable_source =
             Value::composite(SOURCE, [Value::Null, Value::uint(2), Value::Symbol("never")]);
-        let broker_terminus = match (receives, &refusal) {
+        let broker_terminus = match (client_receives, &rejection) {
             (_, Some(_)) => Value::Null,
-            (true, None) => echo(
+            (true, None) => echo_terminus(
                 SOURCE,
                 if *source == Value::Null { &durable_source } else { source },
                 address.as_deref(),
             ),
-            (false, None) if target.code() == Some(COORDINATOR) => {
+            (false, None) if target.descriptor_code() == Some(COORDINATOR) => {
                 Value::composite(COORDINATOR, [Value::symbols(&["amqp:local-transactions"])])
             }
-            (false, None) => echo(TARGET, target, address.as_deref()),
+            (false, None) => echo_terminus(TARGET, target, address.as_deref()),
         };
 
-        let is_kind = |code, terminus: &'_ Value<'_>| terminus.code() == Some(code);
-        let (source, target) = if receives {
+        let is_kind = |code, terminus: &'_ Value<'_>| terminus.descriptor_code() == Some(code);
+        let (source, target) = if client_receives {
             (
                 broker_terminus,
                 if is_kind(TARGET, target) {
-                    echo(TARGET, target, target.at(0).text())
+                    echo_terminus(TARGET, target, target.field(terminus::ADDRESS).text())
                 } else {
                     Value::Null
                 },
@@ -126,7 +134,7 @@ impl Session {
         } else {
             (
                 if is_kind(SOURCE, source) {
-                    echo(SOURCE, source, source.at(0).text())
+                    echo_terminus(SOURCE, source, source.field(terminus::ADDRESS).text())
                 } else {
                     Value::Null
                 },
@@ -136,69 +144,77 @@ impl Session {
 
         let bytes_max =
             self.setup.connection.agent().gateway().config().amqp.message_bytes_max as u64;
-        let (count, bytes_max) = if receives {
+        let (initial_delivery_count, bytes_max) = if client_receives {
             (Value::uint(0), Value::Null)
         } else {
             (Value::Null, Value::Unsigned(bytes_max, 8))
         };
-        let name = frame.at(0).clone();
-        let sender_settle_mode = frame.at(3).clone();
+        let name = frame.field(attach::NAME).clone();
+        let sender_settle_mode = frame.field(attach::SENDER_SETTLE_MODE).clone();
         let settle_first = Value::Unsigned(0, 1);
-        let offered = if receives {
+        let offered_capabilities = if client_receives {
             Value::symbols(&["SHARED-SUBS"])
         } else {
             Value::symbols(&["DELAYED_DELIVERY"])
         };
-        let receiver_settle_mode = if receives { frame.at(4).clone() } else { settle_first };
-        self.send(
+        let receiver_settle_mode = if client_receives {
+            frame.field(attach::RECEIVER_SETTLE_MODE).clone()
+        } else {
+            settle_first
+        };
+        self.send_performative(
             ATTACH,
             [
                 name,
                 Value::uint(handle),
-                Value::Bool(!receives),
+                Value::Bool(!client_receives),
                 sender_settle_mode,
                 receiver_settle_mode,
                 source,
                 target,
                 Value::Null,
                 Value::Null,
-                count,
+                initial_delivery_count,
                 bytes_max,
-                offered,
+                offered_capabilities,
             ],
         );
 
-        match (&link.role, &refusal) {
-            (_, Some(why)) => {
-                self.send(DETACH, [Value::uint(handle), Value::Bool(true), why.value()]);
+        match (&link.role, &rejection) {
+            (_, Some(error)) => {
+                self.send_performative(
+                    DETACH,
+                    [Value::uint(handle), Value::Bool(true), error.to_value()],
+                );
             }
-            (Role::Outgoing { subscription, .. }, None) => {
-                self.handles.extend(subscription.zip(Some(handle)));
+            (LinkRole::Outgoing { subscription, .. }, None) => {
+                self.handles_by_subscription.extend(subscription.zip(Some(handle)));
             }
-            (Role::Answers, None) => {}
+            (LinkRole::ManagementResponses, None) => {}
             _ => {
-                link.count = frame.at(9).number().unwrap_or(0);
+                link.delivery_count =
+                    frame.field(attach::INITIAL_DELIVERY_COUNT).number().unwrap_or(0);
                 link.credit = LINK_CREDIT;
             }
         }
 
         self.links.insert(handle, link);
-        if refusal.is_none() && !receives {
-            self.send_flow(Some(handle), false);
+        if rejection.is_none() && !client_receives {
+            self.send_flow(Some(handle), FlowKind::State);
         }
         Ok(())
     }
 
-    /// The address of a terminus. A dynamic one gets a new queue, or a topic that nobody else knows.
-    async fn address_of(
+    /// Returns the address of a terminus (a link's source or target). For a dynamic one, the node chooses it: a new exclusive queue, which is deleted with `link`, or with `is_topic` a random topic name.
+    async fn resolve_terminus_address(
         &self,
         terminus: &Value<'_>,
         is_topic: bool,
         link: &mut Link,
     ) -> Result<Option<String>, Failure> {
         let connection = &self.setup.connection;
-        if !terminus.at(DYNAMIC).is_true() {
-            return Ok(terminus.at(0).text().map(str::to_owned));
+        if !terminus.field(terminus::DYNAMIC).is_true() {
+            return Ok(terminus.field(terminus::ADDRESS).text().map(str::to_owned));
         }
         if is_topic {
             let env = connection.agent().gateway().env();
@@ -208,10 +224,10 @@ impl Session {
         let (queue, _) = connection
             .declare_queue(NewQueue { is_exclusive: true, ..NewQueue::default() })
             .await?;
-        Ok(Some(link.temporary.insert(queue).declared.name.local.to_string()))
+        Ok(Some(link.temporary_queue.insert(queue).declared.name.local.to_string()))
     }
 
-    /// Declares the queue of a bare name, unless it exists. A temporary queue that is gone stays gone.
+    /// Declares the durable queue for a bare JMS name, unless it exists. A temporary queue (`amq.…`) that is gone stays gone.
     pub(super) async fn declare_on_demand(&self, name: &str) -> Result<(), Failure> {
         let connection = &self.setup.connection;
         if !connection.has_queue(name) && !name.starts_with("amq.") {
@@ -222,26 +238,33 @@ impl Session {
         Ok(())
     }
 
-    /// Sets up a link on which the client sends, and checks its permission. Returns the link's address, if it has one.
+    /// Sets up a link on which the client sends, and checks its permission. Returns the link's address. That is `None` for a transaction coordinator, and if each message has its own address.
     async fn attach_target(
         &mut self,
         frame: &Value<'_>,
         link: &mut Link,
     ) -> Result<Option<String>, Failure> {
-        let target = frame.at(6);
+        let target = frame.field(attach::TARGET);
         let connection = &self.setup.connection;
-        let is_coordinator = target.code() == Some(COORDINATOR);
-        if target.at(0).text() == Some(management::ADDRESS) {
-            link.role =
-                Role::Incoming { address: None, service: Some(Service::Management), arrival: None };
+        let is_coordinator = target.descriptor_code() == Some(COORDINATOR);
+        if target.field(terminus::ADDRESS).text() == Some(management::ADDRESS) {
+            link.role = LinkRole::Incoming {
+                address: None,
+                service: Some(BrokerEndpoint::Management),
+                partial_message: None,
+            };
             return Ok(Some(management::ADDRESS.to_owned()));
         }
 
-        let is_topic = is_topic(target.at(TARGET_CAPABILITIES));
-        let text =
-            if is_coordinator { None } else { self.address_of(target, is_topic, link).await? };
-        let address = text.as_deref().map(|it| Address::parse(it, is_topic)).transpose()?;
-        if let Some(Address::Bare(name)) = &address {
+        let is_topic = has_topic_capability(target.field(terminus::TARGET_CAPABILITIES));
+        let address_text = if is_coordinator {
+            None
+        } else {
+            self.resolve_terminus_address(target, is_topic, link).await?
+        };
+        let address =
+            address_text.as_deref().map(|address| Address::parse(address, is_topic)).transpose()?;
+        if let Some(Address::BareQueue(name)) = &address {
             self.declare_on_demand(name).await?;
         }
 
@@ -258,95 +281,110 @@ impl Session {
             Some((exchange, _)) => drop(connection.exchange(exchange, Action::Write)?),
         }
 
-        let service = is_coordinator.then_some(Service::Coordinator);
-        link.role = Role::Incoming { address: address.map(Arc::new), service, arrival: None };
-        Ok(text)
+        let service = is_coordinator.then_some(BrokerEndpoint::Coordinator);
+        link.role =
+            LinkRole::Incoming { address: address.map(Arc::new), service, partial_message: None };
+        Ok(address_text)
     }
 
-    /// Sets up a link on which the client receives, and subscribes to its queue. Returns the link's address.
+    /// Sets up a link on which the client receives, and subscribes to its queue. For a topic or an exchange, it first declares and binds that queue. Returns the link's address.
     async fn attach_source(
         &mut self,
         frame: &Value<'_>,
         link: &mut Link,
     ) -> Result<Option<String>, Failure> {
-        let source = frame.at(5);
-        let is_settled = frame.at(3).number() == Some(1_u8);
+        let source = frame.field(attach::SOURCE);
+        let is_settled = frame.field(attach::SENDER_SETTLE_MODE).number() == Some(SENDER_SETTLED);
+        // Without a source, a JMS client looks up a durable subscription in order to delete it.
         if *source == Value::Null {
-            let topic = self.find_durable(frame, link)?;
-            link.role = Role::Outgoing { subscription: None, is_settled };
+            let topic = self.find_durable_subscription(frame, link)?;
+            link.role = LinkRole::Outgoing { subscription: None, is_settled };
             return Ok(Some(topic));
         }
 
-        if source.at(0).text() == Some(management::ADDRESS) {
-            link.role = Role::Answers;
+        if source.field(terminus::ADDRESS).text() == Some(management::ADDRESS) {
+            link.role = LinkRole::ManagementResponses;
             return Ok(Some(management::ADDRESS.to_owned()));
         }
 
-        let is_topic = is_topic(source.at(SOURCE_CAPABILITIES));
-        let text = self
-            .address_of(source, is_topic, link)
+        let is_topic = has_topic_capability(source.field(terminus::SOURCE_CAPABILITIES));
+        let address_text = self
+            .resolve_terminus_address(source, is_topic, link)
             .await?
-            .ok_or_else(|| failure(INVALID_FIELD, "the source has no address"))?;
-        let is_browser = source.at(DISTRIBUTION).has("copy");
+            .ok_or_else(|| amqp_error(INVALID_FIELD, "the source has no address"))?;
+        let is_browser = source.field(terminus::SOURCE_DISTRIBUTION_MODE).contains_symbol("copy");
         let mut options = SubscriptionOptions {
-            tag: frame.at(0).text().unwrap_or_default().chars().take(255).collect(),
+            tag: frame.field(attach::NAME).text().unwrap_or_default().chars().take(255).collect(),
             priority: frame
-                .at(13)
+                .field(attach::PROPERTIES)
                 .get("rabbitmq:priority")
                 .number()
-                .or(frame.at(13).get("priority").number())
+                .or(frame.field(attach::PROPERTIES).get("priority").number())
                 .unwrap_or(0),
-            selector: filter(source, SELECTOR).and_then(Value::text).map(str::to_owned),
+            selector: source_filter(source, SELECTOR).and_then(Value::text).map(str::to_owned),
             is_settled,
             ..SubscriptionOptions::default()
         };
 
-        let (queue, is_new_subscription): (Arc<str>, _) = match Address::parse(&text, is_topic)? {
-            Address::Queue(name) => (name.into(), false),
-            Address::Bare(name) => {
-                self.declare_on_demand(&name).await.map(|()| (name.into(), false))?
-            }
-            address => {
-                let (exchange, key) = address.route();
-                (self.bind(frame, exchange, key, &mut options, link).await?, true)
-            }
-        };
+        let (queue, is_exchange_subscription): (Arc<str>, _) =
+            match Address::parse(&address_text, is_topic)? {
+                Address::Queue(name) => (name.into(), false),
+                Address::BareQueue(name) => {
+                    self.declare_on_demand(&name).await.map(|()| (name.into(), false))?
+                }
+                address => {
+                    let (exchange, key) = address.route();
+                    (
+                        self.declare_subscription_queue(frame, exchange, key, &mut options, link)
+                            .await?,
+                        true,
+                    )
+                }
+            };
 
-        options.is_browser = is_browser && !is_new_subscription;
+        options.is_browser = is_browser && !is_exchange_subscription;
         options.is_transient = options.is_browser;
-        options.start = stream_start(source)?;
+        options.start = parse_stream_offset(source)?;
         let subscription = self
             .receiver
             .subscribe(&queue, options, Allowance::Credit(0))
             .await
-            .inspect_err(|_| link.durable = None)?;
-        link.role = Role::Outgoing { subscription: Some(subscription), is_settled };
-        Ok(Some(text))
+            // The queue of a durable subscription must survive the `detach` of a rejected link.
+            .inspect_err(|_| link.durable_queue = None)?;
+        link.role = LinkRole::Outgoing { subscription: Some(subscription), is_settled };
+        Ok(Some(address_text))
     }
 
-    /// Handles `detach`: puts back the link's unsettled messages, and deletes its temporary queue, or its durable one if the link is
-    /// closed.
-    pub(super) async fn detach(&mut self, frame: &Value<'_>) -> Result<(), Failure> {
-        let handle = required(frame, 0)?;
-        let is_closed = frame.at(1).is_true();
-        self.store_unless_held().await?;
-        let link = std::mem::take(self.link(handle)?);
+    /// Handles AMQP 1.0's `detach`: requeues the link's unsettled messages, and deletes its temporary queue, or its durable one if the link is closed.
+    pub(super) async fn handle_detach(&mut self, frame: &Value<'_>) -> Result<(), Failure> {
+        let handle = required_field(frame, detach::HANDLE)?;
+        let is_closed = frame.field(detach::CLOSED).is_true();
+        self.flush_unless_disk_full().await?;
+        let link = std::mem::take(self.link_mut(handle)?);
         self.links.remove(&handle);
-        if let Role::Incoming { arrival: Some(partial), .. } = &link.role {
-            self.doom(partial.arrival.transaction, "a message of the transaction is incomplete");
+        if let LinkRole::Incoming { partial_message: Some(partial), .. } = &link.role {
+            self.mark_rollback_only(
+                partial.arrival.transaction,
+                "a message of the transaction is incomplete",
+            );
         }
-        if self.sending.take_if(|it| it.handle == handle).is_some() {
+        if self.outgoing_transfer.take_if(|transfer| transfer.handle == handle).is_some() {
             self.receiver.drop_unfinished();
         }
 
-        if let Some((subscription, _)) = self.handles.extract_if(.., |_, it| *it == handle).next() {
+        if let Some((subscription, _)) = self
+            .handles_by_subscription
+            .extract_if(.., |_, link_handle| *link_handle == handle)
+            .next()
+        {
             // What an open transaction has settled waits for its end.
-            let is_retired = |tag| self.transactions.values().any(|it| it.has_settled(tag));
+            let is_settled_in_transaction =
+                |tag| self.transactions.values().any(|transaction| transaction.has_settled(tag));
             let tags: Vec<_> = self
                 .receiver
                 .tags_of(subscription)
                 .into_iter()
-                .filter(|it| !is_retired(*it))
+                .filter(|tag| !is_settled_in_transaction(*tag))
                 .collect();
             for tag in tags {
                 self.receiver.settle(tag..=tag, self.outcome_at_close(), None);
@@ -354,31 +392,38 @@ impl Session {
             self.receiver.cancel(subscription).await?;
         }
 
-        if matches!(link.role, Role::Incoming { service: Some(Service::Coordinator), .. }) {
+        if matches!(
+            link.role,
+            LinkRole::Incoming { service: Some(BrokerEndpoint::Coordinator), .. }
+        ) {
             for transaction in std::mem::take(&mut self.transactions).into_values() {
                 self.roll_back(transaction);
             }
         }
 
-        let closed_durable = if is_closed { link.durable } else { None };
-        let deleted = match (&link.temporary, closed_durable) {
+        let closed_durable = if is_closed { link.durable_queue } else { None };
+        let delete_result = match (&link.temporary_queue, closed_durable) {
             (Some(queue), _) => self.setup.connection.discard(queue).await,
-            (None, Some(queue)) => {
-                let if_unused = true;
-                let if_empty = false;
-                self.setup.connection.delete_queue(&queue, if_unused, if_empty).await.map(drop)
-            }
+            (None, Some(queue)) => self
+                .setup
+                .connection
+                .delete_queue_with(&queue, DeleteConditions::IF_UNUSED)
+                .await
+                .map(drop),
             (None, None) => Ok(()),
         };
 
-        let refusal = deleted.err().map(|it| Failure::from(it).unless_forced()).transpose()?;
-        if !matches!(link.role, Role::Detached) {
-            self.send(
+        let rejection = delete_result
+            .err()
+            .map(|error| Failure::from(error).propagate_if_fatal())
+            .transpose()?;
+        if !matches!(link.role, LinkRole::Detached) {
+            self.send_performative(
                 DETACH,
                 [
                     Value::uint(handle),
                     Value::Bool(is_closed),
-                    refusal.as_ref().map(Failure::value).unwrap_or_default(),
+                    rejection.as_ref().map(Failure::to_value).unwrap_or_default(),
                 ],
             );
         }

@@ -6,47 +6,62 @@ use broker::access::Action;
 use broker::topology::{ARGUMENTS_BYTES_MAX, Target};
 use fields::TableBuilder;
 
-use super::attaching::{DURABLE, SOURCE_CAPABILITIES, filter};
+use super::attaching::source_filter;
 use super::{Link, Session};
 use crate::driver::rpc::SubscriptionOptions;
 use crate::message::{SELECTOR, check_selector};
-use crate::session::connection::NewQueue;
-use crate::v1::address::encoded;
-use crate::v1::failure::{Failure, INVALID_FIELD, LOCKED, require};
-use crate::v1::message::ORIGIN;
+use crate::session::connection::{BindingChange, DeleteConditions, NewQueue};
+use crate::v1::address::encode_for_queue_name;
+use crate::v1::failure::{Failure, INVALID_FIELD, RESOURCE_LOCKED, require};
+use crate::v1::field_index::{attach, terminus};
+use crate::v1::message::ORIGIN_HEADER;
 use crate::v1::types::{NO_LOCAL, Value};
 
-/// The index of the field with the capabilities that an `attach` desires.
-const DESIRED: usize = 12;
-
 impl Session {
-    /// The name of the queue for a `durable` or `shared` JMS subscription. Qpid JMS appends a suffix to the link's name after a `|`, which
-    /// is dropped. A global subscription belongs to no client id.
-    fn subscription_queue(&self, frame: &Value<'_>, kind: &str, is_global: bool) -> String {
-        let name = frame.at(0).text().unwrap_or_default().split('|').next().unwrap_or_default();
+    /// Returns the queue name for a `durable` or `shared` JMS subscription, which `kind` says. Qpid JMS appends a suffix to the link's name after a `|`, which is dropped. A global subscription belongs to no client id.
+    fn subscription_queue_name(&self, frame: &Value<'_>, kind: &str, is_global: bool) -> String {
+        let name = frame
+            .field(attach::NAME)
+            .text()
+            .unwrap_or_default()
+            .split('|')
+            .next()
+            .unwrap_or_default();
         format!(
             "jms.{kind}.{}.{name}",
-            encoded(if is_global { "" } else { self.setup.connection.agent().client() })
+            encode_for_queue_name(if is_global {
+                ""
+            } else {
+                self.setup.connection.agent().client()
+            })
         )
     }
 
-    /// Finds a durable subscription by its name alone. Returns its topic.
-    pub(super) fn find_durable(
+    /// Finds the queue of a durable JMS subscription by the link's name alone, and records it in `link`, so that closing the link deletes it. Returns the subscription's topic.
+    pub(super) fn find_durable_subscription(
         &self,
         frame: &Value<'_>,
         link: &mut Link,
     ) -> Result<String, Failure> {
         let connection = &self.setup.connection;
         let queue = connection.queue(
-            &self.subscription_queue(frame, "durable", frame.at(DESIRED).has("global")),
+            &self.subscription_queue_name(
+                frame,
+                "durable",
+                frame.field(attach::DESIRED_CAPABILITIES).contains_symbol("global"),
+            ),
             Action::Read,
         )?;
-        link.durable = Some(queue.declared.name.local.clone());
-        Ok(connection.bindings_of(&queue).first().map(|it| it.key.to_string()).unwrap_or_default())
+        link.durable_queue = Some(queue.declared.name.local.clone());
+        Ok(connection
+            .bindings_of(&queue)
+            .first()
+            .map(|binding| binding.key.to_string())
+            .unwrap_or_default())
     }
 
-    /// Declares and binds the queue of a subscription, and returns its name. The selector moves from `options` into the binding.
-    pub(super) async fn bind(
+    /// Declares and binds the queue for a JMS subscription to a topic, and returns its name. The selector and `noLocal` move from `options` into the binding, so that the queue gets only matching messages.
+    pub(super) async fn declare_subscription_queue(
         &self,
         frame: &Value<'_>,
         exchange: &str,
@@ -55,15 +70,16 @@ impl Session {
         link: &mut Link,
     ) -> Result<Arc<str>, Failure> {
         let connection = &self.setup.connection;
-        let source = frame.at(5);
+        let source = frame.field(attach::SOURCE);
         let mut arguments = TableBuilder::default();
         connection.exchange(exchange, Action::Read)?;
 
-        let client_selector = options.selector.take().filter(|it| !it.trim().is_empty());
+        let client_selector =
+            options.selector.take().filter(|selector| !selector.trim().is_empty());
         client_selector.as_deref().map_or(Ok(()), check_selector)?;
-        let no_local_selector = filter(source, NO_LOCAL).map(|_| {
+        let no_local_selector = source_filter(source, NO_LOCAL).map(|_| {
             format!(
-                "\"{ORIGIN}\" IS NULL OR \"{ORIGIN}\" <> '{}'",
+                "\"{ORIGIN_HEADER}\" IS NULL OR \"{ORIGIN_HEADER}\" <> '{}'",
                 connection.agent().client().replace('\'', "''")
             )
         });
@@ -79,18 +95,18 @@ impl Session {
         let fits =
             arguments.table().encoded().len() <= ARGUMENTS_BYTES_MAX && key.len() <= u8::MAX.into();
         require(fits, INVALID_FIELD, "a topic has at most 255 bytes, and its selector about 950")?;
-        let capabilities = source.at(SOURCE_CAPABILITIES);
-        let is_durable = source.at(DURABLE).number() > Some(0_u32);
-        let is_named = is_durable || capabilities.has("shared");
+        let capabilities = source.field(terminus::SOURCE_CAPABILITIES);
+        let is_durable = source.field(terminus::DURABLE).number() > Some(0_u32);
+        let is_named = is_durable || capabilities.contains_symbol("shared");
         let name = is_named.then(|| {
-            self.subscription_queue(
+            self.subscription_queue_name(
                 frame,
                 if is_durable { "durable" } else { "shared" },
-                capabilities.has("global"),
+                capabilities.contains_symbol("global"),
             )
         });
 
-        let new = NewQueue {
+        let new_queue = NewQueue {
             name: name.as_deref().unwrap_or_default(),
             is_durable,
             is_exclusive: !is_named,
@@ -98,34 +114,40 @@ impl Session {
             ..NewQueue::default()
         };
 
-        let (mut queue, _) = connection.declare_queue(new).await?;
+        let (mut queue, _) = connection.declare_queue(new_queue).await?;
         // As JMS demands, a subscription begins anew with another topic or selector. An operator may have added bindings.
-        let wanted = (exchange, key, arguments.table().encoded());
+        let requested_binding = (exchange, key, arguments.table().encoded());
         let bindings = connection.bindings_of(&queue);
         if !bindings.is_empty()
-            && bindings.iter().all(|it| (&*it.source.local, &*it.key, &*it.arguments) != wanted)
+            && bindings.iter().all(|binding| {
+                (&*binding.source.local, &*binding.key, &*binding.arguments) != requested_binding
+            })
         {
-            connection.require_on_queue(Action::Write, new.name)?;
+            connection.require_on_queue(Action::Write, new_queue.name)?;
             require(
                 connection.count(&queue).await?.consumers.is_empty(),
-                LOCKED,
+                RESOURCE_LOCKED,
                 "the subscription has consumers with another topic or selector",
             )?;
-            let if_unused = true;
-            let if_empty = false;
-            connection.delete_queue(new.name, if_unused, if_empty).await?;
-            queue = connection.declare_queue(new).await?.0;
+            connection.delete_queue_with(new_queue.name, DeleteConditions::IF_UNUSED).await?;
+            queue = connection.declare_queue(new_queue).await?.0;
         }
 
         let name = queue.declared.name.local.clone();
-        link.durable = is_durable.then(|| name.clone());
-        link.temporary = (!is_named).then_some(queue);
-        let is_wanted = true;
+        link.durable_queue = is_durable.then(|| name.clone());
+        link.temporary_queue = (!is_named).then_some(queue);
         connection
-            .set_binding(exchange, key, Target::Queue(name.clone()), arguments.table(), is_wanted)
+            .set_binding(
+                exchange,
+                key,
+                Target::Queue(name.clone()),
+                arguments.table(),
+                BindingChange::Bind,
+            )
             .await
-            .inspect_err(|_| link.durable = None)?;
-        options.is_exclusive = is_durable && !capabilities.has("shared");
+            // The queue of a durable subscription must survive the `detach` of a rejected link.
+            .inspect_err(|_| link.durable_queue = None)?;
+        options.is_exclusive = is_durable && !capabilities.contains_symbol("shared");
         Ok(name)
     }
 }

@@ -5,30 +5,35 @@ use std::sync::Arc;
 
 use listeners::Reservation;
 
-use super::taking::{routed, transaction_of};
+use super::receiving::{parse_transaction_id, to_broker_message};
 use super::transfers::{IncomingTransfer, Transaction};
-use super::{Role, Session};
+use super::{LinkRole, Session};
 use crate::driver::rpc::Outcome;
 use crate::limits::TRANSACTIONS_MAX;
 use crate::session::commit::Commit;
-use crate::session::connection::GENERATED;
+use crate::session::connection::GENERATED_NAME_PREFIX;
 use crate::session::receiver::Settlement;
 use crate::v1::address::Address;
-use crate::v1::failure::{Failure, LIMIT_EXCEEDED, failure, require};
+use crate::v1::failure::{Failure, LIMIT_EXCEEDED, amqp_error, require};
+use crate::v1::field_index::{declare, discharge};
 use crate::v1::frames::{ACCEPTED, DECLARE, DECLARED, DISCHARGE};
 use crate::v1::message::Received;
 use crate::v1::types::Value;
 
 const ROLLBACK: &str = "amqp:transaction:rollback";
 
-fn unknown() -> Failure {
-    failure("amqp:transaction:unknown-id", "the session has no such transaction")
+fn unknown_transaction() -> Failure {
+    amqp_error("amqp:transaction:unknown-id", "the session has no such transaction")
 }
 
 impl Session {
     /// Reserves `bytes` more for the transaction with this id, and returns the transaction.
-    fn reserve_in(&mut self, id: u64, bytes: usize) -> Result<&mut Transaction, Failure> {
-        let transaction = self.transactions.get_mut(&id).ok_or_else(unknown)?;
+    fn reserve_transaction_memory(
+        &mut self,
+        id: u64,
+        bytes: usize,
+    ) -> Result<&mut Transaction, Failure> {
+        let transaction = self.transactions.get_mut(&id).ok_or_else(unknown_transaction)?;
         require(
             transaction.memory.grow(bytes),
             LIMIT_EXCEEDED,
@@ -38,70 +43,79 @@ impl Session {
     }
 
     /// Adds a message to a transaction.
-    pub(super) fn enlist(
+    pub(super) fn add_message_to_transaction(
         &mut self,
         id: u64,
         address: Arc<Address>,
         payload: &[u8],
     ) -> Result<(), Failure> {
-        self.reserve_in(id, payload.len()).map(|it| it.messages.push((address, payload.to_vec())))
+        self.reserve_transaction_memory(id, payload.len())
+            .map(|transaction| transaction.messages.push((address, payload.to_vec())))
     }
 
     /// Adds a settlement to a transaction.
-    pub(super) fn retire(
+    pub(super) fn add_settlement_to_transaction(
         &mut self,
         id: u64,
         tags: RangeInclusive<u64>,
         outcome: Outcome,
     ) -> Result<(), Failure> {
-        self.reserve_in(id, 0)
-            .map(|it| it.settlements.push(Settlement { tags, outcome, only: None }))
+        self.reserve_transaction_memory(id, 0).map(|transaction| {
+            transaction.settlements.push(Settlement { tags, outcome, only: None });
+        })
     }
 
     /// Marks a transaction as one that can only be rolled back, because one of its messages is lost. Clients need not wait for the outcome
     /// of each message, so the commit has to tell them.
-    pub(super) fn doom(&mut self, id: Option<u64>, why: &str) {
-        if let Some(transaction) = id.and_then(|it| self.transactions.get_mut(&it)) {
-            transaction.doom.get_or_insert_with(|| why.to_owned());
+    pub(super) fn mark_rollback_only(&mut self, id: Option<u64>, reason: &str) {
+        if let Some(transaction) = id.and_then(|id| self.transactions.get_mut(&id)) {
+            transaction.rollback_reason.get_or_insert_with(|| reason.to_owned());
         }
     }
 
-    /// Carries out a message to the coordinator.
-    pub(super) async fn control(
+    /// Carries out a message to AMQP 1.0's transaction coordinator: `declare` begins a transaction, and `discharge` commits it or, with its `fail` flag, rolls it back.
+    pub(super) async fn handle_coordinator_message(
         &mut self,
-        arrival: &IncomingTransfer,
+        transfer: &IncomingTransfer,
         message: &Received<'_>,
     ) -> Result<(), Failure> {
-        let request = message.value()?;
-        let outcome = match request.code() {
-            Some(DECLARE) if *request.at(0) == Value::Null => self.declare().map(Some),
-            Some(DISCHARGE) if request.at(1).is_true() => self
-                .transactions
-                .remove(&transaction_of(request.at(0)))
-                .map(|it| self.roll_back(it))
-                .map(|()| None)
-                .ok_or_else(unknown),
-            Some(DISCHARGE) => self.commit(transaction_of(request.at(0))).await.map(|()| None),
-            _ => {
-                Err(failure("amqp:not-implemented", "the coordinator has only local transactions"))
+        let request = message.body_value()?;
+        // `Some` has the id of a new transaction.
+        let outcome = match request.descriptor_code() {
+            Some(DECLARE) if *request.field(declare::GLOBAL_ID) == Value::Null => {
+                self.declare_transaction().map(Some)
             }
+            Some(DISCHARGE) if request.field(discharge::FAIL).is_true() => self
+                .transactions
+                .remove(&parse_transaction_id(request.field(discharge::TRANSACTION_ID)))
+                .map(|transaction| self.roll_back(transaction))
+                .map(|()| None)
+                .ok_or_else(unknown_transaction),
+            Some(DISCHARGE) => self
+                .commit(parse_transaction_id(request.field(discharge::TRANSACTION_ID)))
+                .await
+                .map(|()| None),
+            _ => Err(amqp_error(
+                "amqp:not-implemented",
+                "the coordinator has only local transactions",
+            )),
         };
 
         match outcome {
             Ok(Some(id)) => {
-                self.answer(
-                    arrival,
+                self.send_outcome(
+                    transfer,
                     Value::composite(DECLARED, [Value::Binary(&id.to_be_bytes())]),
                 );
             }
-            Ok(None) => self.answer(arrival, Value::composite(ACCEPTED, [])),
-            Err(why) => self.reject(arrival, &why.unless_forced()?),
+            Ok(None) => self.send_outcome(transfer, Value::composite(ACCEPTED, [])),
+            Err(error) => self.reject(transfer, &error.propagate_if_fatal()?),
         }
         Ok(())
     }
 
     /// Opens a transaction, and returns its id.
-    fn declare(&mut self) -> Result<u64, Failure> {
+    fn declare_transaction(&mut self) -> Result<u64, Failure> {
         require(
             self.transactions.len() < TRANSACTIONS_MAX,
             LIMIT_EXCEEDED,
@@ -111,12 +125,17 @@ impl Session {
         let agent = self.setup.connection.agent();
         let memory =
             Reservation::new(agent.gateway().budget(), agent.caller(), "amqp", &self.setup.outlet);
-        self.last_transaction += 1;
+        self.last_transaction_id += 1;
         self.transactions.insert(
-            self.last_transaction,
-            Transaction { messages: Vec::new(), settlements: Vec::new(), memory, doom: None },
+            self.last_transaction_id,
+            Transaction {
+                messages: Vec::new(),
+                settlements: Vec::new(),
+                memory,
+                rollback_reason: None,
+            },
         );
-        Ok(self.last_transaction)
+        Ok(self.last_transaction_id)
     }
 
     pub(super) fn roll_back(&mut self, transaction: Transaction) {
@@ -129,28 +148,32 @@ impl Session {
         }
     }
 
-    /// Commits a transaction, or requeues its settled messages and fails with a rollback. An unknown outcome ends the connection, because
-    /// a coordinator can only answer with a commit or a rollback.
+    /// Commits a transaction, or requeues its settled messages and fails with a rollback. An unknown outcome ends the connection, because a coordinator can only respond with a commit or a rollback.
     async fn commit(&mut self, id: u64) -> Result<(), Failure> {
-        let Transaction { messages, settlements, memory, doom } =
-            self.transactions.remove(&id).ok_or_else(unknown)?;
-        let is_unfinished = self.links.values().any(|link| {
-            matches!(&link.role, Role::Incoming { arrival: Some(it), .. } if it.arrival.transaction == Some(id))
+        let Transaction { messages, settlements, memory, rollback_reason } =
+            self.transactions.remove(&id).ok_or_else(unknown_transaction)?;
+        let has_incomplete_message = self.links.values().any(|link| {
+            matches!(&link.role, LinkRole::Incoming { partial_message: Some(partial), .. } if partial.arrival.transaction == Some(id))
         });
         let committing = async {
-            require(!is_unfinished, ROLLBACK, "a message of the transaction is incomplete")?;
-            doom.map_or(Ok(()), |it| Err(failure(ROLLBACK, it)))?;
+            require(
+                !has_incomplete_message,
+                ROLLBACK,
+                "a message of the transaction is incomplete",
+            )?;
+            rollback_reason.map_or(Ok(()), |reason| Err(amqp_error(ROLLBACK, reason)))?;
             let mut commit = Commit::new(&self.publisher, memory);
             for (address, payload) in messages {
                 let message = Received::parse(&payload)?;
-                let is_routed =
-                    commit.add(&routed(&self.setup.connection, &address, &message)?).await?;
+                let is_routed = commit
+                    .add(&to_broker_message(&self.setup.connection, &address, &message)?)
+                    .await?;
 
                 // Outside a transaction its sender would get `released`. A topic may have no subscriber, and a requester may be gone.
-                let may_miss = matches!(&*address, Address::Topic(_))
-                    || matches!(&*address, Address::Queue(name) if name.starts_with(GENERATED));
+                let may_be_unroutable = matches!(&*address, Address::Topic(_))
+                    || matches!(&*address, Address::Queue(name) if name.starts_with(GENERATED_NAME_PREFIX));
                 require(
-                    is_routed || may_miss,
+                    is_routed || may_be_unroutable,
                     ROLLBACK,
                     "no queue takes a message of the transaction",
                 )?;
@@ -158,9 +181,9 @@ impl Session {
             Ok::<(), Failure>(commit.finish(&mut self.receiver, &settlements).await.map(drop)?)
         };
 
-        let Err(why) = committing.await else { return Ok(()) };
-        let why = why.unless_forced()?;
+        let Err(error) = committing.await else { return Ok(()) };
+        let error = error.propagate_if_fatal()?;
         self.requeue(settlements);
-        Err(failure(ROLLBACK, why.text))
+        Err(amqp_error(ROLLBACK, error.text))
     }
 }

@@ -20,23 +20,26 @@ pub(super) struct OutgoingTransfer {
 #[derive(Clone)]
 pub(super) struct IncomingTransfer {
     pub handle: u32,
+    #[deprecated = "RN:pub:9261963:id:delivery_id"]
     pub id: u32,
     pub is_settled: bool,
+    #[deprecated = "RN:pub:5261816:transaction:transaction_id"]
     pub transaction: Option<u64>,
     /// The address of the message's link.
     pub address: Option<Arc<Address>>,
-    pub(super) service: Option<Service>,
+    pub(super) endpoint: Option<BrokerEndpoint>,
 }
 
 /// A part of the broker that takes the messages of a link itself.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Service {
+pub(super) enum BrokerEndpoint {
     Coordinator,
     Management,
 }
 
 /// A message whose last frame has not come yet.
 pub(super) struct PartialMessage {
+    #[deprecated = "RN:pub:950597:arrival:transfer"]
     pub arrival: IncomingTransfer,
     pub payload: Vec<u8>,
     pub memory: PartialLoad,
@@ -44,8 +47,8 @@ pub(super) struct PartialMessage {
 
 /// A message that the client has sent unsettled, and whose outcome waits for the publisher.
 pub(super) struct PendingOutcome {
-    pub(super) number: u64,
-    pub(super) id: u32,
+    pub(super) sequence: u64,
+    pub(super) delivery_id: u32,
 }
 
 pub(super) struct Transaction {
@@ -53,11 +56,11 @@ pub(super) struct Transaction {
     pub(super) settlements: Vec<Settlement>,
     pub(super) memory: Reservation,
     /// Why the transaction can only be rolled back.
-    pub(super) doom: Option<String>,
+    pub(super) rollback_reason: Option<String>,
 }
 
 impl Transaction {
     pub(super) fn has_settled(&self, tag: u64) -> bool {
-        self.settlements.iter().any(|it| it.tags.contains(&tag))
+        self.settlements.iter().any(|settlement| settlement.tags.contains(&tag))
     }
 }

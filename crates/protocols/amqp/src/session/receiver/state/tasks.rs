@@ -6,14 +6,14 @@ use super::{ChannelState, FailedSubscription};
 use crate::driver::rpc::{DeliveredRange, DispatchedRecord, SubscriptionOptions};
 use crate::session::receiver::events::Subscription;
 use crate::session::receiver::subscription::{
-    MailboxEntry, PartitionState, Phase, SubscribedPartition, SubscriptionState,
+    BufferedMessage, PartitionState, Phase, SubscribedPartition, SubscriptionState,
 };
 
 impl ChannelState {
     /// Tells the channel that a subscription may have an event.
-    pub(super) fn wake(&mut self, id: Subscription) {
-        self.make_due(id);
-        if let Some(channel) = self.channel.take() {
+    pub(super) fn wake_channel(&mut self, id: Subscription) {
+        self.mark_pollable(id);
+        if let Some(channel) = self.channel_waker.take() {
             channel.wake();
         }
     }
@@ -23,42 +23,43 @@ impl ChannelState {
         self.subscriptions.get_mut(&id)
     }
 
-    /// Resets a partition for a new member. Returns the consumer's options, and the messages that the member claims from the dispatcher.
+    /// Resets a partition's state before a new consumer attaches to its dispatcher. Returns the consumer's options, and the delivered ranges that it claims: those that the client holds, and those whose settlement is not confirmed. `None` if the subscription is gone.
+    #[deprecated = "RN:pub:7978375:begin_member:prepare_attach"]
     pub fn begin_member(
         &mut self,
-        source: SubscribedPartition,
+        subscribed: SubscribedPartition,
     ) -> Option<(SubscriptionOptions, Vec<DeliveredRange>)> {
-        let SubscribedPartition { subscription: id, partition } = source;
+        let SubscribedPartition { subscription: id, partition } = subscribed;
         let subscription = self.subscriptions.get_mut(&id)?;
 
-        // The new dispatcher delivers the partition's waiting messages again.
+        // The new dispatcher delivers the partition's buffered messages again.
         subscription.mailbox.retain(|entry| entry.partition != partition);
         subscription.mailbox_bytes =
             subscription.mailbox.iter().map(|entry| entry.dispatched.record.len()).sum();
 
-        let old = std::mem::take(&mut subscription.partitions[partition]);
-        let mut settlements = Vec::from_iter(old.unconfirmed_settlements().cloned());
+        let old_state = std::mem::take(&mut subscription.partitions[partition]);
+        let mut settlements = Vec::from_iter(old_state.unconfirmed_settlements().cloned());
         if subscription.reads_stream() {
-            // A stream queue needs only the position. An old `Release` settlement would rewind the new member.
+            // A stream queue needs only the position. An old `Release` settlement would rewind the new consumer.
             settlements.clear();
         }
 
-        let held = self
+        let unsettled_ranges = self
             .unsettled
             .values()
-            .chain(self.unsent.iter().map(|unsent| &unsent.held))
-            .filter(|held| held.subscription == id && held.partition == partition)
-            .map(|held| &held.range);
-        let settled = settlements.iter().map(|(range, _)| range);
-        let mut claims = Vec::from_iter(held.chain(settled).cloned());
-        claims.dedup_by(|next, last| last.absorb(next));
+            .chain(self.unsent.iter().map(|unsent| &unsent.deliveries))
+            .filter(|deliveries| deliveries.subscription == id && deliveries.partition == partition)
+            .map(|deliveries| &deliveries.range);
+        let settled_ranges = settlements.iter().map(|(range, _)| range);
+        let mut claims = Vec::from_iter(unsettled_ranges.chain(settled_ranges).cloned());
+        claims.dedup_by(|next, last| last.try_extend(next));
 
         subscription.partitions[partition] = PartitionState {
             settlements,
-            wants_sync: old.awaits_sync(),
+            wants_sync: old_state.awaits_sync(),
             wants_drain: subscription.needs_drain(),
-            unsettled: old.unsettled,
-            position: old.position,
+            unsettled: old_state.unsettled,
+            position: old_state.position,
             has_unsynced: true,
             ..PartitionState::default()
         };
@@ -67,86 +68,95 @@ impl ChannelState {
         Some((SubscriptionOptions { is_transient, ..subscription.options.clone() }, claims))
     }
 
-    /// Records that the dispatcher of a partition has accepted the member.
-    pub fn attached(&mut self, source: SubscribedPartition) {
-        if let Some(subscription) = self.subscriptions.get_mut(&source.subscription) {
-            subscription.partitions[source.partition].is_attached = true;
+    /// Records that the dispatcher of a partition has accepted the consumer.
+    #[deprecated = "RN:pub:1216153:attached:on_attached"]
+    pub fn attached(&mut self, subscribed: SubscribedPartition) {
+        if let Some(subscription) = self.subscriptions.get_mut(&subscribed.subscription) {
+            subscription.partitions[subscribed.partition].is_attached = true;
         }
-        self.wake(source.subscription);
+        self.wake_channel(subscribed.subscription);
     }
 
-    /// Puts a dispatcher's messages into the mailbox. A stopped or parked subscription gives them back at once.
+    /// Puts the messages from a partition's dispatcher into the subscription's buffer. A stopped or paused subscription gives them back at once.
+    #[deprecated = "RN:pub:2148741:arrive:buffer_messages"]
     pub fn arrive(
         &mut self,
-        source: SubscribedPartition,
-        epoch: i32,
+        subscribed: SubscribedPartition,
+        leader_epoch: i32,
         messages: Vec<DispatchedRecord>,
     ) {
-        let SubscribedPartition { subscription: id, partition } = source;
+        let SubscribedPartition { subscription: id, partition } = subscribed;
         let Some(subscription) = self.subscriptions.get_mut(&id) else { return };
 
         subscription.partitions[partition].received += messages.len() as u64;
         subscription.partitions[partition].waiting += u32::try_from(messages.len()).unwrap_or(0);
-        subscription.mailbox_bytes += messages.iter().map(|it| it.record.len()).sum::<usize>();
-        let entry = |dispatched| MailboxEntry { partition, epoch, dispatched };
+        subscription.mailbox_bytes +=
+            messages.iter().map(|message| message.record.len()).sum::<usize>();
+        let entry = |dispatched| BufferedMessage { partition, epoch: leader_epoch, dispatched };
         subscription.mailbox.extend(messages.into_iter().map(entry));
         self.has_mail = true;
 
-        if subscription.is_stopped() || subscription.is_parked() {
-            subscription.release_mailbox();
+        if subscription.is_stopped() || subscription.is_paused() {
+            subscription.release_buffered();
         }
-        self.wake(id);
+        self.wake_channel(id);
     }
 
-    /// Takes the answer to an update: the dispatcher has `sent` so many deliveries in all, and has so many messages `ready`.
-    pub fn updated(&mut self, source: SubscribedPartition, sent: u64, ready: i64) {
-        let Some(subscription) = self.subscriptions.get_mut(&source.subscription) else { return };
+    /// Applies a dispatcher's response to a consumer's update. It has sent `sent_count` deliveries in all, and has `ready_count` messages waiting. After a cancellation or a completed drain, that many deliveries are all that will come.
+    #[deprecated = "RN:pub:4132902:updated:on_update_confirmed"]
+    pub fn updated(&mut self, subscribed: SubscribedPartition, sent_count: u64, ready_count: i64) {
+        let Some(subscription) = self.subscriptions.get_mut(&subscribed.subscription) else {
+            return;
+        };
         let needs_drain = subscription.needs_drain();
-        let partition = &mut subscription.partitions[source.partition];
+        let partition = &mut subscription.partitions[subscribed.partition];
         let Some(update) = partition.sending.take() else { return };
 
         let completes_drain = update.drains && needs_drain && !partition.wants_drain;
         if update.cancels || completes_drain {
-            partition.final_count = Some(sent);
-            partition.ready = ready;
+            partition.final_count = Some(sent_count);
+            partition.ready = ready_count;
             partition.wants_drain = false;
         } else if update.drains {
+            // The drain has lowered the dispatcher's limit, so this forces a new update.
             partition.limit = u64::MAX;
         }
-        self.wake(source.subscription);
+        self.wake_channel(subscribed.subscription);
     }
 
-    /// Stops a subscription that cannot go on, and tells the channel. Its members stay until the client has settled their messages.
+    /// Stops a subscription that cannot go on, and tells the channel. Its consumers stay attached until the client has settled their messages.
+    #[deprecated = "RN:pub:9363678:fail:fail_subscription"]
     pub fn fail(&mut self, id: Subscription, error: Error) {
         let Some(subscription) = self.subscriptions.get(&id) else { return };
         if subscription.is_stopped() {
             return;
         }
 
-        // Nobody listens to a getter between two `basic.get`.
-        let is_reported = !subscription.is_getter() || subscription.phase == Phase::Draining;
-        self.stop(id);
+        // Nobody listens to the subscription of `basic.get` between two calls.
+        let is_reported = !subscription.is_basic_get() || subscription.phase == Phase::Draining;
+        self.stop_subscription(id);
         if is_reported {
-            self.ended.push(FailedSubscription { id, error });
+            self.failures.push(FailedSubscription { id, error });
         }
-        self.wake(id);
+        self.wake_channel(id);
     }
 
     /// Fails a subscription that has lost a dispatcher for good. Unless the queue is deleted, a message whose settlement is not
     /// stored will come again.
-    pub fn abandon(&mut self, source: SubscribedPartition, error: Error) {
-        let id = source.subscription;
+    #[deprecated = "RN:pub:6811768:abandon:on_dispatcher_lost"]
+    pub fn abandon(&mut self, subscribed: SubscribedPartition, error: Error) {
+        let id = subscribed.subscription;
         if let Some(subscription) = self.subscriptions.get(&id)
             && !error.is(Kind::NotFound)
         {
-            let partition = &subscription.partitions[source.partition];
+            let partition = &subscription.partitions[subscribed.partition];
             let loses_settlement = partition.awaits_sync()
                 || partition.unconfirmed_settlements().any(|(_, outcome)| outcome.is_final());
             if loses_settlement {
                 self.lost_settlements += 1;
             }
             if partition.unsettled > 0 {
-                self.abandoned.push(id);
+                self.disconnected.push(id);
             }
         }
         self.fail(id, error);
@@ -155,6 +165,6 @@ impl ChannelState {
     /// Forgets a subscription whose task has ended.
     pub fn remove(&mut self, id: Subscription) {
         self.subscriptions.remove(&id);
-        self.wake(id);
+        self.wake_channel(id);
     }
 }

@@ -1,7 +1,7 @@
 //! What a subscription tells its dispatcher, also a new one.
 
 use super::*;
-use crate::driver::rpc::{DeliveredRange, SubscriptionOptions, Update};
+use crate::driver::rpc::{ConsumerUpdate, DeliveredRange, SubscriptionOptions};
 use crate::limits::DELIVERY_WINDOW;
 use crate::session::receiver::subscription::PartitionState;
 
@@ -11,7 +11,7 @@ fn subscribed(allowance: Allowance) -> (ChannelState, SubscribedPartition) {
     subscription.partitions.push(PartitionState::default());
     let place = SubscribedPartition { subscription: state.add(subscription), partition: 0 };
     state.attached(place);
-    assert!(matches!(state.attachment(place.subscription), Some(Ok(()))));
+    assert!(matches!(state.attach_result(place.subscription), Some(Ok(()))));
     (state, place)
 }
 
@@ -28,9 +28,9 @@ fn arrive(state: &mut ChannelState, place: SubscribedPartition, offsets: std::op
     state.arrive(place, 7, offsets.map(record).collect());
 }
 
-fn update(state: &mut ChannelState, place: SubscribedPartition) -> Option<Arc<Update>> {
+fn update(state: &mut ChannelState, place: SubscribedPartition) -> Option<Arc<ConsumerUpdate>> {
     let shared = state.shared_prefetch_for(place.subscription);
-    state.subscription(place.subscription).unwrap().update(0, shared)
+    state.subscription(place.subscription).unwrap().next_update(0, shared)
 }
 
 fn range(offsets: std::ops::Range<i64>) -> DeliveredRange {
@@ -38,7 +38,7 @@ fn range(offsets: std::ops::Range<i64>) -> DeliveredRange {
 }
 
 fn handed_out(state: &mut ChannelState, max: usize) -> usize {
-    std::iter::from_fn(|| state.next(Duration::ZERO)).take(max).count()
+    std::iter::from_fn(|| state.next_event(Duration::ZERO)).take(max).count()
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn a_close_counts_only_the_deliveries_that_the_client_has_seen() {
 fn a_stalled_subscription_gives_all_back_before_it_asks_again() {
     let (mut state, place) = subscribed(Allowance::Prefetch(0));
     arrive(&mut state, place, 10..12);
-    (0..2).for_each(|_| state.park_stalled());
+    (0..2).for_each(|_| state.pause_stalled_subscriptions());
     let sent = update(&mut state, place).unwrap();
     assert_eq!(
         (sent.limit, sent.drains, &sent.settlements),
@@ -125,10 +125,10 @@ fn a_stopped_subscription_stays_until_its_output_is_sent_or_cut() {
     arrive(&mut state, place, 10..14);
     for end in [100, 200, 300] {
         assert_eq!(handed_out(&mut state, 1), 1);
-        state.note_written(|| end);
+        state.mark_delivery_written(|| end);
     }
-    state.stop(place.subscription);
-    state.follow_output(listeners::SendProgress { end: 199, is_cut: false });
+    state.stop_subscription(place.subscription);
+    state.settle_sent_deliveries(listeners::SendProgress { end: 199, is_cut: false });
     let sent = update(&mut state, place).unwrap();
     assert_eq!(
         (sent.leaves, &sent.settlements),
@@ -137,7 +137,7 @@ fn a_stopped_subscription_stays_until_its_output_is_sent_or_cut() {
     state.updated(place, 4, 0);
     assert!(state.is_flushed(), "a cancel does not wait for the socket");
 
-    state.follow_output(listeners::SendProgress { end: 200, is_cut: true });
+    state.settle_sent_deliveries(listeners::SendProgress { end: 200, is_cut: true });
     let sent = update(&mut state, place).unwrap();
     assert_eq!(
         (sent.leaves, &sent.settlements),
@@ -164,10 +164,10 @@ fn an_acknowledgement_that_no_dispatcher_takes_is_reported() {
 
         state.abandon(place, kind.because("planted"));
         state.remove(place.subscription);
-        assert_eq!(state.is_abandoned(&(0..=1), None), is_lost && !settles_first);
+        assert_eq!(state.has_disconnected_delivery(&(0..=1), None), is_lost && !settles_first);
 
         state.settle(1..=1, outcome, None);
-        assert_eq!(state.require_settlements(0).is_err(), is_lost, "{kind:?}, {outcome:?}");
+        assert_eq!(state.require_no_lost_settlements(0).is_err(), is_lost, "{kind:?}, {outcome:?}");
     }
 }
 
@@ -179,7 +179,7 @@ fn consumers_that_hold_many_messages_share_their_entries() {
     subscription.partitions.push(PartitionState::default());
     let other = SubscribedPartition { subscription: state.add(subscription), partition: 0 };
     state.attached(other);
-    assert!(state.attachment(other.subscription).is_some());
+    assert!(state.attach_result(other.subscription).is_some());
     arrive(&mut state, one, 0..50_000);
     arrive(&mut state, other, 50_000..100_000);
     assert_eq!(handed_out(&mut state, 100_000), 100_000);
@@ -192,14 +192,14 @@ fn another_consumer(state: &mut ChannelState) -> SubscribedPartition {
     subscription.partitions.push(PartitionState::default());
     let place = SubscribedPartition { subscription: state.add(subscription), partition: 0 };
     state.attached(place);
-    assert!(state.attachment(place.subscription).is_some());
+    assert!(state.attach_result(place.subscription).is_some());
     place
 }
 
 #[test]
 fn a_full_shared_prefetch_asks_for_no_message() {
     let (mut state, one) = subscribed(Allowance::Prefetch(0));
-    state.share_prefetch(1);
+    state.set_shared_prefetch(1);
     let other = another_consumer(&mut state);
     assert_eq!(update(&mut state, other).unwrap().limit, 1);
     state.updated(other, 0, 0);
@@ -212,7 +212,7 @@ fn a_full_shared_prefetch_asks_for_no_message() {
     let _ = state
         .subscription(other.subscription)
         .unwrap()
-        .wait::<()>(0, &Context::from_waker(Waker::noop()));
+        .register_waker::<()>(0, &Context::from_waker(Waker::noop()));
     state.settle(1..=1, Outcome::Accept, None);
     assert_eq!(handed_out(&mut state, 9), 0);
     assert!(
@@ -229,18 +229,18 @@ fn the_messages_of_a_cancelled_consumer_go_back_before_the_others_leave() {
     arrive(&mut state, cancelled, 0..1);
     arrive(&mut state, active, 1..2);
     assert_eq!(handed_out(&mut state, 9), 2);
-    state.stop(cancelled.subscription);
+    state.stop_subscription(cancelled.subscription);
 
-    assert!(state.requeue_without_consumer());
+    assert!(state.requeue_ownerless_deliveries());
     let sent = update(&mut state, cancelled).unwrap();
     assert_eq!(sent.settlements, [(range(0..1), Outcome::Requeue)]);
-    assert_eq!(state.tags_of(active.subscription), [2]);
+    assert_eq!(state.unsettled_tags(active.subscription), [2]);
 }
 
 /// A channel whose shared prefetch is used up, and a consumer on it that needs no acknowledgements and has a backlog.
 fn full_beside_no_ack_consumer() -> (ChannelState, SubscribedPartition) {
     let (mut state, one) = subscribed(Allowance::Prefetch(0));
-    state.share_prefetch(1);
+    state.set_shared_prefetch(1);
     arrive(&mut state, one, 0..1);
     assert_eq!(handed_out(&mut state, 9), 1);
 
@@ -255,7 +255,7 @@ fn a_busy_no_ack_consumer_does_not_keep_the_others_closed() {
     let (mut state, _) = full_beside_no_ack_consumer();
     let other = another_consumer(&mut state);
     let context = Context::from_waker(Waker::noop());
-    let _ = state.subscription(other.subscription).unwrap().wait::<()>(0, &context);
+    let _ = state.subscription(other.subscription).unwrap().register_waker::<()>(0, &context);
 
     state.settle(1..=1, Outcome::Accept, None);
     assert_eq!(handed_out(&mut state, 1), 1);
@@ -266,8 +266,8 @@ fn a_busy_no_ack_consumer_does_not_keep_the_others_closed() {
 #[test]
 fn a_parked_no_ack_consumer_resumes_although_the_shared_prefetch_is_full() {
     let (mut state, no_ack) = full_beside_no_ack_consumer();
-    state.park_stalled();
-    state.park_stalled();
+    state.pause_stalled_subscriptions();
+    state.pause_stalled_subscriptions();
     assert_eq!(update(&mut state, no_ack).unwrap().limit, 10);
     state.updated(no_ack, 10, 0);
 
@@ -290,7 +290,7 @@ fn dispatch(state: &mut ChannelState, place: SubscribedPartition, sent: &mut u64
 #[test]
 fn messages_beyond_the_shared_prefetch_go_back_at_once() {
     let (mut state, one) = subscribed(Allowance::Prefetch(0));
-    state.share_prefetch(3);
+    state.set_shared_prefetch(3);
     let other = another_consumer(&mut state);
     let mut sent = [0, 0];
     dispatch(&mut state, one, &mut sent[0]);
@@ -307,7 +307,7 @@ fn messages_beyond_the_shared_prefetch_go_back_at_once() {
 #[test]
 fn a_near_queue_leaves_a_far_one_its_turns_of_the_shared_prefetch() {
     let (mut state, near) = subscribed(Allowance::Prefetch(0));
-    state.share_prefetch(1);
+    state.set_shared_prefetch(1);
     let far = another_consumer(&mut state);
     let mut sent = [0, 0];
     let mut from_far = 0;
@@ -322,7 +322,7 @@ fn a_near_queue_leaves_a_far_one_its_turns_of_the_shared_prefetch() {
             handed_out(&mut state, 9);
         }
         assert_eq!(state.unsettled.len(), 1, "the prefetch is neither exceeded nor left unused");
-        from_far += state.tags_of(far.subscription).len();
+        from_far += state.unsettled_tags(far.subscription).len();
         state.settle(0..=u64::MAX, Outcome::Accept, None);
         handed_out(&mut state, 9);
     }

@@ -3,37 +3,46 @@
 
 use listeners::SendProgress;
 
-use super::{ChannelState, HeldDeliveries, Outcome, UNWRITTEN, UnsentDelivery};
+use super::{ChannelState, DeliveryRun, NOT_WRITTEN_YET, Outcome, UnsentDelivery};
 
 impl ChannelState {
     /// Turns an unsettled delivery into one that is done once the socket has it.
     pub(crate) fn settle_once_sent(&mut self, tag: u64) {
-        let Some(held) = self.unsettled.extract(tag..=tag, |_| true).next() else { return };
-        let Some(subscription) = self.subscriptions.get_mut(&held.subscription) else { return };
+        let Some(deliveries) = self.unsettled.extract(tag..=tag, |_| true).next() else { return };
+        let Some(subscription) = self.subscriptions.get_mut(&deliveries.subscription) else {
+            return;
+        };
         subscription.unsettled -= 1;
-        subscription.partitions[held.partition].unsettled -= 1;
+        subscription.partitions[deliveries.partition].unsettled -= 1;
         subscription.unsent += 1;
-        self.unsent.push_back(UnsentDelivery { held, end: UNWRITTEN });
+        self.unsent.push_back(UnsentDelivery { deliveries, end_position: NOT_WRITTEN_YET });
     }
 
     pub(crate) fn has_unsent(&self) -> bool {
         !self.unsent.is_empty()
     }
 
-    /// Records where the last delivery ends in the output. Calls `mark` for that position only if the delivery needs no acknowledgement.
-    pub(crate) fn note_written(&mut self, mark: impl FnOnce() -> u64) {
-        if let Some(last) = self.unsent.back_mut().filter(|it| it.end == UNWRITTEN) {
-            last.end = mark();
+    /// Records where the last delivery ends in the connection's output. Calls `end_position` only if the delivery needs no acknowledgement.
+    pub(crate) fn mark_delivery_written(&mut self, end_position: impl FnOnce() -> u64) {
+        if let Some(last) =
+            self.unsent.back_mut().filter(|delivery| delivery.end_position == NOT_WRITTEN_YET)
+        {
+            last.end_position = end_position();
         }
     }
 
-    /// Accepts the deliveries that the socket has got. If the connection is cut, releases all others.
-    pub(crate) fn follow_output(&mut self, handed: SendProgress) {
-        while let Some(UnsentDelivery { held, end }) =
-            self.unsent.pop_front_if(|it| it.end <= handed.end || handed.is_cut)
+    /// Settles the no-ack deliveries whose last byte the socket has taken. If the connection is cut, all others go back to their queues.
+    pub(crate) fn settle_sent_deliveries(&mut self, send_progress: SendProgress) {
+        while let Some(UnsentDelivery { deliveries, end_position }) =
+            self.unsent.pop_front_if(|delivery| {
+                delivery.end_position <= send_progress.end || send_progress.is_cut
+            })
         {
             // The client has not seen a delivery that was cut off, so that delivery does not count.
-            self.conclude(held, if end <= handed.end { Outcome::Accept } else { Outcome::Release });
+            self.settle_no_ack_delivery(
+                deliveries,
+                if end_position <= send_progress.end { Outcome::Accept } else { Outcome::Release },
+            );
         }
         if self.unsent.is_empty() {
             self.unsent.shrink_to(4);
@@ -41,18 +50,21 @@ impl ChannelState {
     }
 
     /// Releases the delivery whose last frame will not be written.
-    pub(crate) fn drop_unfinished(&mut self) {
-        if let Some(last) = self.unsent.pop_back_if(|it| it.end == UNWRITTEN) {
-            self.conclude(last.held, Outcome::Release);
+    pub(crate) fn release_unwritten_delivery(&mut self) {
+        if let Some(last) =
+            self.unsent.pop_back_if(|delivery| delivery.end_position == NOT_WRITTEN_YET)
+        {
+            self.settle_no_ack_delivery(last.deliveries, Outcome::Release);
         }
     }
 
-    /// Settles a delivery that has left `unsent`.
-    fn conclude(&mut self, held: HeldDeliveries, outcome: Outcome) {
-        if let Some(subscription) = self.subscriptions.get_mut(&held.subscription) {
+    /// Settles a no-ack delivery that has been removed from `unsent`.
+    fn settle_no_ack_delivery(&mut self, deliveries: DeliveryRun, outcome: Outcome) {
+        if let Some(subscription) = self.subscriptions.get_mut(&deliveries.subscription) {
             subscription.unsent -= 1;
-            subscription.partitions[held.partition].settle(held.range, outcome);
-            subscription.wake();
+            subscription.partitions[deliveries.partition]
+                .queue_settlement(deliveries.range, outcome);
+            subscription.wake_tasks();
         }
     }
 }

@@ -4,35 +4,39 @@ use std::cmp::Ordering;
 
 use serde_json::{Value as Json, json};
 
-fn field<'a>(entry: &'a Json, path: &str) -> &'a Json {
+fn field_at_path<'a>(entry: &'a Json, path: &str) -> &'a Json {
     path.split('.').fold(entry, |value, name| &value[name])
 }
 
-/// Keeps only the listed fields of an entry, or of each entry of a list. An empty list keeps all.
-pub(super) fn select(value: Json, columns: &str) -> Json {
+/// Keeps only the fields that `columns` lists, in an entry or in each entry of a list. `columns` has dotted paths, separated by commas. If it is empty, all fields stay.
+pub(super) fn select_columns(value: Json, columns: &str) -> Json {
     match value {
         _ if columns.is_empty() => value,
-        Json::Array(entries) => entries.into_iter().map(|entry| select(entry, columns)).collect(),
+        Json::Array(entries) => {
+            entries.into_iter().map(|entry| select_columns(entry, columns)).collect()
+        }
         entry => {
-            let mut kept = json!({});
+            let mut selected = json!({});
             for path in columns.split(',').map(str::trim) {
-                let value = field(&entry, path);
+                let value = field_at_path(&entry, path);
                 if !value.is_null() {
-                    *path.split('.').fold(&mut kept, |place, name| &mut place[name]) =
+                    *path.split('.').fold(&mut selected, |parent, name| &mut parent[name]) =
                         value.clone();
                 }
             }
-            kept
+            selected
         }
     }
 }
 
 /// Sorts entries by the field at a dotted path. Entries without the field come first.
-pub(super) fn sort(entries: &mut [Json], path: &str) {
-    entries.sort_by(|one, other| compare(field(one, path), field(other, path)));
+pub(super) fn sort_by_field(entries: &mut [Json], path: &str) {
+    entries
+        .sort_by(|one, other| compare_json(field_at_path(one, path), field_at_path(other, path)));
 }
 
-fn compare(one: &Json, other: &Json) -> Ordering {
+/// Orders JSON values by number, then by string, then by boolean. A missing value comes first.
+fn compare_json(one: &Json, other: &Json) -> Ordering {
     let number = |value: &Json| value.as_f64().unwrap_or(f64::NEG_INFINITY);
     number(one)
         .total_cmp(&number(other))
@@ -49,7 +53,7 @@ mod tests {
         let queue =
             json!({ "name": "a", "vhost": "/", "stats": { "ack": 1, "details": { "rate": 2 } } });
 
-        let kept = select(json!([queue]), "name, stats.details.rate,name.x,missing.too,");
+        let kept = select_columns(json!([queue]), "name, stats.details.rate,name.x,missing.too,");
 
         assert_eq!(kept, json!([{ "name": "a", "stats": { "details": { "rate": 2 } } }]));
     }
@@ -58,7 +62,7 @@ mod tests {
     fn numbers_are_sorted_as_numbers() {
         let mut queues = [json!({ "n": 10 }), json!({ "n": 9.5 }), json!({})];
 
-        sort(&mut queues, "n");
+        sort_by_field(&mut queues, "n");
 
         assert_eq!(queues, [json!({}), json!({ "n": 9.5 }), json!({ "n": 10 })]);
     }

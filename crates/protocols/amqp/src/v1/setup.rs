@@ -5,6 +5,7 @@ use listeners::Outlet;
 /// What the handshake has set up and negotiated. All sessions of the connection share it.
 pub(super) struct ConnectionSetup {
     pub connection: crate::session::connection::HostConnection,
+    #[deprecated = "RN:pub:4442191:outlet:writer"]
     pub outlet: Outlet,
     pub frame_bytes_max: usize,
     /// The client is Qpid JMS. It settles all that its program has seen before it closes anything, so any other message was only
